@@ -106,6 +106,8 @@ mod db {
 }
 
 mod chained;
+mod committed_claims;
+mod maintenance;
 mod particular;
 mod particular_aborted;
 mod particular_arguments;

@@ -84,10 +84,13 @@ pub(super) async fn references(conn: &mut MySqlConnection, findings: &mut Vec<Fi
     Ok(())
 }
 
+/// Finds triggers, except those with which pt-online-schema-change keeps its copy of the table current. Whoever dropped those
+/// would lose claims.
 pub(super) async fn triggers(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     for (timing, is_before) in [("BEFORE", true), ("AFTER", false)] {
         let select = "SELECT CAST(GROUP_CONCAT(trigger_name SEPARATOR ', ') AS CHAR) FROM information_schema.triggers \
-            WHERE event_object_schema = DATABASE() AND event_object_table = 'processed_messages' AND (action_timing = 'BEFORE' AND event_manipulation <> 'DELETE') = (? = 'BEFORE')";
+            WHERE event_object_schema = DATABASE() AND event_object_table = 'processed_messages' AND LEFT(trigger_name, 7) <> 'pt_osc_' \
+            AND (action_timing = 'BEFORE' AND event_manipulation <> 'DELETE') = (? = 'BEFORE')";
         let query = sqlx::query_scalar(select).persistent(false).bind(timing);
         let triggers: Option<String> = query.fetch_one(&mut *conn).await?;
         let drop = |trigger: &str| format!("DROP TRIGGER {trigger}");

@@ -9,7 +9,14 @@ use crate::util::finding::table::each;
 use crate::util::finding::{Finding, MIGRATE};
 
 /// What the catalogue says about a table: its key, columns, index and rights.
-const TABLE: &str = "SELECT \
+///
+/// It leaves out what maintenance adds for a while: a copy of the primary key, as `REINDEX CONCURRENTLY` builds one, and the
+/// trigger of `pg_repack`.
+const TABLE: &str = "WITH other_unique AS (\
+       SELECT indexrelid FROM pg_index AS other WHERE indrelid = $1::regclass AND indisunique AND NOT EXISTS (\
+         SELECT FROM pg_index AS own WHERE own.indrelid = other.indrelid AND own.indisprimary AND own.indimmediate = other.indimmediate \
+           AND own.indkey::text = other.indkey::text AND own.indclass = other.indclass AND own.indcollation = other.indcollation)) \
+     SELECT \
        (SELECT array_agg(attname::text ORDER BY place) FROM pg_index, unnest(indkey::int2[]) WITH ORDINALITY AS part (number, place) \
           JOIN pg_attribute ON attrelid = $1::regclass AND attnum = number WHERE indrelid = $1::regclass AND indisprimary), \
        (SELECT array_agg(attname::text || ' ' || typname || coalesce(' ' || collname, '')) FROM pg_attribute \
@@ -19,10 +26,10 @@ const TABLE: &str = "SELECT \
        EXISTS (SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0] \
           WHERE indrelid = $1::regclass AND attname = 'processed_at'), \
        relpersistence::text, relrowsecurity, \
-       (SELECT string_agg(quote_ident(tgname), ', ') FROM pg_trigger WHERE tgrelid = $1::regclass AND NOT tgisinternal AND tgenabled <> 'D' AND tgname <> 'idem_two_phase' AND NOT (tgtype & 3 = 3 AND tgtype & 20 <> 0)), \
+       (SELECT string_agg(quote_ident(tgname), ', ') FROM pg_trigger WHERE tgrelid = $1::regclass AND NOT tgisinternal AND tgenabled <> 'D' AND tgname NOT IN ('idem_two_phase', 'repack_trigger') AND NOT (tgtype & 3 = 3 AND tgtype & 20 <> 0)), \
        (SELECT array_agg(wanted) FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS wanted \
           WHERE NOT has_table_privilege($1::regclass, wanted)), \
-       (SELECT string_agg(indexrelid::regclass::text, ', ') FROM pg_index WHERE indrelid = $1::regclass AND indisunique AND NOT indisprimary), \
+       (SELECT string_agg(indexrelid::regclass::text, ', ') FROM other_unique), \
        (SELECT typname::text FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid \
           WHERE attrelid = $1::regclass AND attname = 'processed_at'), \
        EXISTS (SELECT FROM pg_index WHERE indrelid = $1::regclass AND indisprimary AND NOT indimmediate), \
@@ -42,8 +49,7 @@ const TABLE: &str = "SELECT \
        relkind IN ('r', 'p'), quote_ident(current_user), \
        (SELECT quote_ident(conname) FROM pg_constraint WHERE conrelid = $1::regclass AND contype = 'p'), \
        (SELECT string_agg('`' || coalesce('ALTER TABLE ' || $1 || ' DROP CONSTRAINT ' || quote_ident(conname), 'DROP INDEX ' || indexrelid::regclass) || '`', ' and ') \
-          FROM pg_index LEFT JOIN pg_constraint ON conindid = indexrelid AND contype = 'u' \
-          WHERE indrelid = $1::regclass AND indisunique AND NOT indisprimary) \
+          FROM other_unique LEFT JOIN pg_constraint ON conindid = indexrelid AND contype = 'u') \
      FROM pg_class WHERE oid = $1::regclass";
 
 /// Checks one table of claims, whose primary key should have the columns `key`.
@@ -235,11 +241,15 @@ fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::
     Ok(())
 }
 
+/// An index that is not valid is left out while it may be under construction: a concurrent build holds this lock throughout, and
+/// that of a partitioned table waits for its partitions' indexes to be attached.
 const NEIGHBOURS: &str = "SELECT 'reference', conrelid::regclass::text, quote_ident(conname) FROM pg_constraint \
        WHERE contype = 'f' AND conparentid = 0 AND confrelid = 'processed_messages'::regclass \
      UNION ALL SELECT 'child', inhrelid::regclass::text, '' FROM pg_inherits JOIN pg_class ON pg_class.oid = inhparent \
        WHERE relkind = 'r' AND inhparent = 'processed_messages'::regclass \
-     UNION ALL SELECT 'index', indexrelid::regclass::text, '' FROM pg_index WHERE NOT indisvalid AND indrelid = 'processed_messages'::regclass \
+     UNION ALL SELECT 'index', indexrelid::regclass::text, '' FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid \
+       WHERE NOT indisvalid AND indrelid = 'processed_messages'::regclass AND relkind = 'i' AND NOT EXISTS (\
+         SELECT FROM pg_locks WHERE relation = indrelid AND mode = 'ShareUpdateExclusiveLock') \
      ORDER BY 1, 2, 3";
 
 /// Finds foreign keys to the claims, tables that inherit from them, and unfinished indexes.
@@ -259,8 +269,11 @@ pub(super) async fn neighbours(conn: &mut PgConnection, findings: &mut Vec<Findi
             ),
             _ => Finding::warning(
                 "index",
-                format!("the index `{name}` is not valid, because its build was interrupted or is still running: no query uses it"),
-                format!("`REINDEX INDEX {name}`; or, without blocking consumers, `REINDEX INDEX CONCURRENTLY {name}`"),
+                format!("the index `{name}` is not valid, because its build was interrupted: no query uses it"),
+                format!(
+                    "`REINDEX INDEX {name}`; or, without blocking consumers, `REINDEX INDEX CONCURRENTLY {name}`. If its \
+                     name ends in ccnew or ccold, it is only a leftover copy, so drop it instead"
+                ),
             ),
         });
     }
