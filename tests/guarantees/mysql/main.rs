@@ -171,6 +171,7 @@ mod db {
 }
 
 mod committed_claims;
+mod insert_ids;
 mod particular;
 mod particular_arguments;
 mod particular_ends;

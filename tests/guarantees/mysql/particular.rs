@@ -296,28 +296,6 @@ async fn p2_a_leftover_server_response_does_not_make_a_duplicate_look_new() {
     }
 }
 
-/// The claim's answer is then ambiguous. The delivery fails with an error that says why, and leaves no transaction
-/// open.
-#[tokio::test]
-async fn an_auto_increment_trigger_on_the_claims_table_fails_deliveries_with_an_explanation() {
-    let test = Test::new(1).await;
-    let audit = "CREATE TABLE audit (id bigint PRIMARY KEY AUTO_INCREMENT, what varbinary(2000)) ENGINE = InnoDB; \
-        CREATE TRIGGER audited AFTER INSERT ON processed_messages FOR EACH ROW INSERT INTO audit (what) VALUES (NEW.message_id)";
-    sqlx::raw_sql(audit).execute(&test.pool).await.unwrap();
-    for form in FORMS {
-        let message = format!("{form:?}");
-        let error = deliver(form, &test.pool, &message, Body::Succeeds).await.unwrap_err();
-        assert!(error.to_string().contains("AUTO_INCREMENT"), "{error}");
-        test.assert_pool_is_clean("pool").await;
-        let mut outer = test.pool.begin().await.unwrap();
-        assert!(deliver(form, &mut outer, &message, Body::Succeeds).await.is_err());
-        drop(outer);
-        test.assert_pool_is_clean("joined").await;
-        assert_eq!(test.effects_of(&message).await, 0);
-    }
-    assert_eq!(test.claims().await, 0);
-}
-
 /// The caller ignored the deadlock's error. What was delivered before it is gone, and COMMIT would succeed without
 /// committing anything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

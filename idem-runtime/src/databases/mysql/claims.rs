@@ -4,14 +4,14 @@ mod statements;
 
 use std::collections::HashSet;
 
-use sqlx::mysql::{MySqlQueryResult, MySqlRow};
+use sqlx::mysql::MySqlRow;
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
 use crate::databases::mysql::claims::statements::{insert, insert_rows, insert_version, proof, update_version};
 use crate::databases::mysql::committed_claim::Receipt;
 use crate::databases::mysql::primaries;
-use crate::databases::mysql::query::{affects_rows, desynced, has_number, next_nonce, query};
+use crate::databases::mysql::query::{desynced, has_number, next_nonce, query};
 use crate::databases::mysql::tx_state::{ClaimResult, Mark, TxState, after_claim, before_claim};
 use crate::message::version::ClaimedVersion;
 
@@ -23,7 +23,7 @@ const KEYS_OF_A_QUERY: usize = 500;
 /// A message has at most two claims: for its id and for its business key.
 const MOST_OF_A_MESSAGE: usize = 2;
 
-const STORE: &str = "UPDATE processed_messages SET result = ? WHERE consumer = ? AND message_id = ? AND result IS NULL AND LAST_INSERT_ID(?) > 0";
+const STORE: &str = "UPDATE processed_messages SET result = ? WHERE consumer = ? AND message_id = ? AND result IS NULL";
 
 impl Claims for MySql {
     const HAS_DAYS: bool = false;
@@ -109,9 +109,9 @@ impl Claims for MySql {
             // Decide by the row count whether the version was applied. The "last insert id", which the UPDATE's WHERE
             // clause sets, cannot tell: the server may set it for a row that another condition then rejects.
             let (row, done) = claim(conn, options, tx_state, &update, "ROW_COUNT() > 0", true).await?;
-            match done.rows_affected() {
+            match done.rows {
                 0 => (row, None),
-                _ => (row, Some(applied.stamp_in(done.last_insert_id()).ok_or_else(desynced)?)),
+                _ => (row, Some(applied.stamp_in(done.id).ok_or_else(desynced)?)),
             }
         };
 
@@ -158,17 +158,15 @@ impl Claims for MySql {
         let mut rows = 0;
         // Update the claims one by one, since a search for several keys may lock other rows that it passes.
         for key in keys(claim_keys) {
-            // The UPDATE returns this unique number as its "last insert id", which proves that the result is its own.
-            let nonce = next_nonce();
+            // This needs no nonce, because `prove` has just found the connection in step.
             let done = sqlx::query(STORE)
                 .persistent(options.persistent)
                 .bind(json.as_bytes())
                 .bind(options.consumer.as_bytes())
                 .bind(key.as_bytes())
-                .bind(nonce)
                 .execute(&mut *conn)
                 .await?;
-            rows += affects_rows(&done, nonce)?;
+            rows += done.rows_affected();
         }
         Ok(rows)
     }
@@ -176,8 +174,8 @@ impl Claims for MySql {
 
 /// Returns the stamp of a statement that has made its claim, or `None` if it has reported the nonce `refused`. Any other
 /// result is left over from a cancelled statement.
-fn stamp_unless(done: &MySqlQueryResult, receipt: Receipt, refused: u64) -> sqlx::Result<Option<u64>> {
-    match done.last_insert_id() {
+fn stamp_unless(done: &Done, receipt: Receipt, refused: u64) -> sqlx::Result<Option<u64>> {
+    match done.id {
         id if id == refused => Ok(None),
         id => receipt.stamp_in(id).map(Some).ok_or_else(desynced),
     }
@@ -260,7 +258,7 @@ async fn insert_few(
     let (row, done) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
 
     // If the id does not start with the receipt, this result is left over from a cancelled statement.
-    let bits = done.last_insert_id();
+    let bits = done.id;
     let stamp = receipt.stamp_in(bits >> rows.len()).ok_or_else(desynced)?;
     let fresh: Vec<bool> = (1..=rows.len())
         .map(|position| bits >> (rows.len() - position) & 1 == 0)
@@ -294,9 +292,9 @@ async fn insert_chunk(
     let all_are_new = format!("ROW_COUNT() = {}", rows.len());
     let (row, done) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
     // Check that the result belongs to this INSERT, and is not left over from a cancelled statement.
-    let stamp = receipt.stamp_in(done.last_insert_id()).ok_or_else(desynced)?;
+    let stamp = receipt.stamp_in(done.id).ok_or_else(desynced)?;
     // MySQL counts an updated row twice, so the count equals the number of rows only if all were inserted.
-    let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
+    let are_new = usize::try_from(done.rows).ok() == Some(rows.len());
 
     let claimed = ClaimResult {
         mark: Mark::on(conn),
@@ -388,6 +386,13 @@ pub(crate) fn text(bytes: Vec<u8>) -> sqlx::Result<String> {
     String::from_utf8(bytes).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
+/// The result of a claim's INSERT or UPDATE.
+struct Done {
+    rows: u64,
+    /// Its "last insert id".
+    id: u64,
+}
+
 /// The index of the claim's INSERT or UPDATE among the statements that [`claim`] sends in one round trip.
 const CLAIM: usize = 2;
 
@@ -406,7 +411,7 @@ async fn claim(
     claim: &str,
     is_fresh: &str,
     is_one: bool,
-) -> sqlx::Result<(MySqlRow, MySqlQueryResult)> {
+) -> sqlx::Result<(MySqlRow, Done)> {
     let nonce = next_nonce();
     let start = tx_state.begin();
     // Count the statements that begin the transaction, whose results precede the others.
@@ -437,9 +442,15 @@ async fn claim(
         // with several primaries, on which a claim does not exclude other nodes.
         let result = result.whole(nonce, begin_statements + 5)?;
         let row = result.rows.into_iter().next().ok_or_else(desynced)?;
-        let done = result.done.into_iter().nth(begin_statements + CLAIM);
+        let done = result.done.get(begin_statements + CLAIM).ok_or_else(desynced)?;
         primaries::check_claim(conn, &row).await?;
-        Ok((row, done.ok_or_else(desynced)?))
+
+        let rows = done.rows_affected();
+        let id = match done.last_insert_id() {
+            0 if rows > 0 => hidden_id(conn).await?,
+            id => id,
+        };
+        Ok((row, Done { rows, id }))
     };
 
     let claimed = claimed.await;
@@ -448,6 +459,13 @@ async fn claim(
         tx_state.lift(conn, options).await?;
     }
     claimed
+}
+
+/// Returns the "last insert id" of the last claim, which the server reports as 0 if the table has a trigger.
+async fn hidden_id(conn: &mut MySqlConnection) -> sqlx::Result<u64> {
+    let nonce = next_nonce();
+    let text = format!("SELECT CAST({nonce} AS UNSIGNED), CAST(@idem_claim_id AS UNSIGNED)");
+    query(conn, text).await.whole(nonce, 1)?.first(nonce)?.try_get(1)
 }
 
 /// Returns the storage engine of the claims table, or `None` if the table does not exist. Waits at most one second for

@@ -64,16 +64,6 @@ pub(crate) async fn query(conn: &mut MySqlConnection, text: String) -> QueryResu
     result
 }
 
-/// Returns how many rows were affected, and fails unless the "last insert id" is `nonce`, the unique number that the
-/// statement sets. If no row was affected, the server returns no id, so `nonce` is not checked.
-pub(crate) fn affects_rows(done: &MySqlQueryResult, nonce: u64) -> sqlx::Result<u64> {
-    match done.rows_affected() {
-        0 => Ok(0),
-        rows if done.last_insert_id() == nonce => Ok(rows),
-        _ => Err(desynced()),
-    }
-}
-
 /// Whether the server has failed a statement with this error number.
 pub(crate) fn has_number(error: &sqlx::Error, number: u16) -> bool {
     let error = error.as_database_error().and_then(|error| error.try_downcast_ref());
@@ -88,7 +78,7 @@ pub(crate) fn next_nonce() -> u64 {
 pub(crate) fn desynced() -> sqlx::Error {
     sqlx::Error::Protocol(
         "the connection returned the answer to another statement: either an earlier one was cancelled, and the connection is no longer usable; or the table \
-         `processed_messages` has an AUTO_INCREMENT column or a trigger that inserts into a table with one, which it must not"
+         `processed_messages` has an AUTO_INCREMENT column, which it must not"
             .to_owned(),
     )
 }

@@ -149,8 +149,8 @@ impl TxState {
     /// Restores the session's settings after a claim that failed, and so removes the write guard, which keeps the
     /// session read-only outside the transaction. The delivery's own transaction is rolled back as well.
     pub(crate) async fn lift(&self, conn: &mut MySqlConnection, options: ClaimOptions<'_>) -> sqlx::Result<()> {
-        // This assignment restores the lock timeout, if the claim changed it.
-        let lift = lift_limit(options.in_flight);
+        // These assignments restore the lock timeout, if the claim changed it, and the "last insert id".
+        let lift = format!("{}, {RESTORE_ID}", lift_limit(options.in_flight));
 
         // Leave the caller's transaction and its settings alone.
         if options.joins {
@@ -371,7 +371,11 @@ impl TxState {
         }
         let insert = stage(conn, insert, next_nonce()).await?;
         self.prove(conn).await?;
-        MySql::run(conn, AssertSqlSafe(insert)).await
+        MySql::run(
+            conn,
+            AssertSqlSafe(format!("SET {SAVE_ID}; {insert}; SET {RESTORE_ID}")),
+        )
+        .await
     }
 
     /// Makes the session read-only outside the current transaction, so that the handler cannot write if the transaction
@@ -466,6 +470,10 @@ fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
+/// The assignments around a statement of idem's that changes the "last insert id", which the caller may still need.
+const SAVE_ID: &str = "@idem_id = LAST_INSERT_ID()";
+const RESTORE_ID: &str = "@idem_id = LAST_INSERT_ID(@idem_id)";
+
 /// The name of the read-only variable on each server.
 const READ_ONLY: &str = "/*M!100000 tx_read_only *//*!50720 transaction_read_only */";
 
@@ -522,7 +530,7 @@ pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_fo
         nonce,
         &format!(", {standalone}, CONNECTION_ID(), {SERVER_RUN}, {SERVER_NAME}"),
     );
-    format!("{select}{SERVER}; {write_guard}{limit}; ")
+    format!("{select}{SERVER}; {write_guard}{limit}, {SAVE_ID}; ")
 }
 
 /// Returns assignments, to be appended to a SET, that limit how long the claim waits for a row on MySQL, which has no
@@ -565,5 +573,5 @@ pub(crate) fn after_claim(is_fresh: &str, mark: Mark, options: ClaimOptions<'_>,
         format!("SET SESSION {READ_ONLY} = IF({is_fresh}, 1, @idem_read_only)")
     };
     let lift = lift_limit(options.in_flight);
-    format!("; {write_guard}{lift}; SAVEPOINT {mark}")
+    format!("; {write_guard}{lift}, @idem_claim_id = LAST_INSERT_ID(), {RESTORE_ID}; SAVEPOINT {mark}")
 }
