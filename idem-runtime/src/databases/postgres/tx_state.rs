@@ -35,10 +35,10 @@ pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UT
        THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
      ELSE true END";
 
-/// Selects the transaction state where there is no claim.
+/// Selects the transaction state where there is no claim. Without the comment, Pgpool-II may send this to a standby.
 static CAPTURE: LazyLock<Template> = LazyLock::new(|| {
     Template::new(
-        "SELECT $1::pg_catalog.int8, pg_catalog.current_setting('session_authorization'), \
+        "/*NO LOAD BALANCE*/SELECT $1::pg_catalog.int8, pg_catalog.current_setting('session_authorization'), \
          pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), pg_catalog.txid_current(), '', false"
             .to_owned(),
     )
