@@ -371,7 +371,7 @@ pub enum Error {
     /// This replaces the handler's own error. A body that ends in a COMMIT of its own gets it too, because it cannot be
     /// told from one that has swallowed an error.
     #[error(
-        "the handler of `{consumer}` failed after it had committed its own claim, as a stored procedure with START TRANSACTION or COMMIT does, LOCK TABLES, or DDL such as TRUNCATE. Part of its work may be committed. Fix the handler and check what it has written. If all its writes are there, drop the dead letter. Otherwise run `idem forget` for {} and replay it, which repeats the committed part",
+        "the handler of `{consumer}` failed after it had committed its own claim, as a script with COMMIT does, or on MySQL a stored procedure with START TRANSACTION, LOCK TABLES, or DDL such as TRUNCATE. Part of its work may be committed. Fix the handler and check what it has written. If all its writes are there, drop the dead letter. Otherwise run `idem forget` for {} and replay it, which repeats the committed part",
         key.as_ref().map_or_else(|| "the message".to_owned(), |key| format!("the message `{key}`"))
     )]
     #[non_exhaustive]

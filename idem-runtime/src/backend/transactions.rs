@@ -110,8 +110,8 @@ pub trait Transactions: Claims + Query {
     /// database where the statement that stores the body's value makes this check itself.
     fn prove(conn: &mut Self::Connection, tx_state: &Self::TxState) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Returns how to find the claim if the body has committed it. Only needed where a common statement commits without
-    /// saying so. `outer` is sqlx's depth before the delivery.
+    /// Returns how to find the claim if the body has committed it. `None` where it cannot.
+    /// `outer` is sqlx's depth before the delivery.
     fn own_claim(_tx_state: &Self::TxState, _outer: usize, _proof: Proof) -> Option<OwnClaim> {
         None
     }
@@ -122,6 +122,7 @@ pub trait Transactions: Claims + Query {
         _conn: &mut Self::Connection,
         _tx_state: &mut Self::TxState,
         _outer: usize,
+        _returns_to_pool: bool,
     ) -> impl Future<Output = Undone> + Send {
         ready(Undone::Everything)
     }
@@ -130,6 +131,8 @@ pub trait Transactions: Claims + Query {
     fn is_committed(
         _conn: &mut Self::Connection,
         _claim: &OwnClaim,
+        _consumer: &str,
+        _key: &str,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send {
         ready(Ok(false))
     }
@@ -390,8 +393,10 @@ pub enum Proof {
 /// What [`Transactions::roll_back_if_open`] has undone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Undone {
-    /// The transaction had ended already.
+    /// The transaction had ended already, in a way that is not known yet.
     Nothing,
+    /// The body had committed the transaction.
+    Committed,
     /// The body has also written to a table without transactions.
     Part,
     Everything,

@@ -6,6 +6,7 @@ mod bound;
 mod citus;
 pub(crate) mod claims;
 mod commit;
+mod committed_claim;
 mod data;
 mod events;
 pub(crate) mod found;

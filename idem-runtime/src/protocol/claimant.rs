@@ -30,6 +30,11 @@ pub(super) enum RolledBack {
 }
 
 impl<DB: Backend> Claimant<'_, DB> {
+    /// The key of the message, or of a batch's first new one.
+    pub(super) fn first_key(&self) -> Option<&str> {
+        self.key.or(self.fresh_keys.first().copied())
+    }
+
     /// Notes the committed claims with the messages that they belong to, for their dead letters. Returns the error that
     /// reports them.
     pub(super) fn note_committed_claims(&self) -> Error {

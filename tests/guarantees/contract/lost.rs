@@ -117,8 +117,8 @@ async fn assert_lost(test: &Test, misdeed: Misdeed, redelivered: Outcome<u64>) {
             let Err(error) = result else {
                 panic!("{message}: {result:?}");
             };
-            // MySQL can find a claim that its body has committed.
-            let finds_claim = <db::Db as sqlx::Database>::NAME == "MySQL" && redelivered == Outcome::Duplicate;
+            // A server can find a claim that its body has committed.
+            let finds_claim = <db::Db as sqlx::Database>::NAME != "SQLite" && redelivered == Outcome::Duplicate;
             match &error {
                 Fail::Delivery(Error::ClaimCommitted { .. }) if finds_claim => {}
                 Fail::Delivery(Error::TransactionLost(_)) if !finds_claim => {}

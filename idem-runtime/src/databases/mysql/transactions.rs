@@ -134,11 +134,11 @@ impl Transactions for MySql {
         committed_claim::lookup(tx_state, outer, proof).map(OwnClaim)
     }
 
-    async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> Undone {
+    async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize, _: bool) -> Undone {
         committed_claim::roll_back_if_open(conn, tx_state, outer).await
     }
 
-    async fn is_committed(conn: &mut MySqlConnection, claim: &OwnClaim) -> sqlx::Result<bool> {
+    async fn is_committed(conn: &mut MySqlConnection, claim: &OwnClaim, _: &str, _: &str) -> sqlx::Result<bool> {
         committed_claim::exists(conn, &claim.0).await
     }
 

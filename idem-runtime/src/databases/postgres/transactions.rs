@@ -4,7 +4,7 @@ mod groups;
 mod kept_sessions;
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, SqlStr};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, SqlSafeStr, SqlStr};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
@@ -13,7 +13,9 @@ use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
 #[cfg(feature = "outbox")]
 use crate::backend::statement::Statement;
-use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait, next_nonce};
+use crate::backend::transactions::{
+    self, CommitFailure, CommitOptions, OwnClaim, Proof, Transactions, Undone, Wait, next_nonce,
+};
 use crate::databases::postgres::commit::{self, begin, send_rollback};
 #[cfg(feature = "outbox")]
 use crate::databases::postgres::data::IS_OPEN;
@@ -26,7 +28,7 @@ use crate::databases::postgres::query::{code, desynced, query};
 #[cfg(feature = "outbox")]
 use crate::databases::postgres::tx_state::Sealing;
 use crate::databases::postgres::tx_state::{TxState, claim_savepoint, has_restored};
-use crate::databases::postgres::{aborted, bound, shortcut, wait};
+use crate::databases::postgres::{aborted, bound, committed_claim, shortcut, wait};
 use crate::util::codes;
 use crate::util::codes::ErrorClass;
 use crate::util::sqlx_internals::detached::{LeakOnDrop, start};
@@ -164,19 +166,40 @@ impl Transactions for Postgres {
         outer: usize,
         returns_to_pool: bool,
     ) -> sqlx::Result<()> {
-        // First close the nested transactions that the body left open.
-        nesting::rollback_to::<Self>(conn, outer + 1).await?;
-
-        let is_open = nesting::depth::<Self>(conn) > outer;
-        if outer == 0 {
-            roll_back_own(conn, tx_state, is_open, returns_to_pool).await
-        } else if is_open {
-            roll_back_joined(conn, tx_state, outer).await
-        } else {
-            // Fail: the handler's body has rolled back beyond this delivery's savepoint, and so undone some of the
-            // caller's work.
-            Err(desynced())
+        match tx_state.undone.take() {
+            Some(undone) => undone,
+            None => roll_back(conn, tx_state, outer, returns_to_pool).await.map(drop),
         }
+    }
+
+    fn own_claim(tx_state: &TxState, _: usize, _: Proof) -> Option<OwnClaim> {
+        committed_claim::lookup(tx_state).map(OwnClaim)
+    }
+
+    async fn roll_back_if_open(
+        conn: &mut PgConnection,
+        tx_state: &mut TxState,
+        outer: usize,
+        returns_to_pool: bool,
+    ) -> Undone {
+        let result = roll_back(conn, tx_state, outer, returns_to_pool).await;
+        let undone = match &result {
+            Ok(undone) => *undone,
+            // The connection is out of step, so idem's own COMMIT may have run unnoticed.
+            Err(sqlx::Error::Protocol(_)) => Undone::Everything,
+            // The connection is given up anyway, so the caller's transaction need not be spared.
+            Err(sqlx::Error::Database(_)) if outer > 0 => {
+                let ended = roll_back_own(conn, tx_state, false, returns_to_pool).await;
+                ended.unwrap_or(Undone::Nothing)
+            }
+            Err(_) => Undone::Nothing,
+        };
+        tx_state.undone = Some(result.map(drop));
+        undone
+    }
+
+    async fn is_committed(conn: &mut PgConnection, claim: &OwnClaim, consumer: &str, key: &str) -> sqlx::Result<bool> {
+        committed_claim::exists(conn, &claim.0, consumer, key).await
     }
 
     /// Leaves the transaction aborted. A ROLLBACK would be unsafe: sqlx would not know of it, and the caller's next
@@ -298,6 +321,29 @@ fn set_levels(conn: &PgConnection, first: usize, packet: &mut Packet<'_>) {
     }
 }
 
+/// Rolls a delivery back to sqlx's depth `outer`.
+async fn roll_back(
+    conn: &mut PgConnection,
+    tx_state: &TxState,
+    outer: usize,
+    returns_to_pool: bool,
+) -> sqlx::Result<Undone> {
+    // First close the nested transactions that the body left open.
+    nesting::rollback_to::<Postgres>(conn, outer + 1).await?;
+
+    let is_open = nesting::depth::<Postgres>(conn) > outer;
+    if outer == 0 {
+        roll_back_own(conn, tx_state, is_open, returns_to_pool).await
+    } else if is_open {
+        roll_back_joined(conn, tx_state, outer).await?;
+        Ok(Undone::Everything)
+    } else {
+        // Fail: the handler's body has rolled back beyond this delivery's savepoint, and so undone some of the
+        // caller's work.
+        Err(desynced())
+    }
+}
+
 /// Rolls the delivery's own transaction back, and proves that the connection is in sync: the body may have left a
 /// result behind. Restores the session too, since no rollback undoes a SET that the body has committed by hand.
 ///
@@ -307,12 +353,16 @@ async fn roll_back_own(
     tx_state: &TxState,
     is_open: bool,
     returns_to_pool: bool,
-) -> sqlx::Result<()> {
-    // One SELECT returns the unique number `nonce` as that proof, and restores the settings. After a shared
+) -> sqlx::Result<Undone> {
+    // One SELECT returns the unique number `nonce` as that proof, says whether it came too late, and restores the settings. After a shared
     // transaction, `unlock` also releases the session's advisory locks.
     let nonce = next_nonce();
     let unlock = if tx_state.group.is_some() { group::UNLOCK } else { "" };
-    let select = format!("SELECT {nonce}::pg_catalog.int8{}{unlock}", tx_state.restoring());
+    let select = format!(
+        "SELECT {nonce}::pg_catalog.int8, {}{}{unlock}",
+        committed_claim::has_committed(tx_state),
+        tx_state.restoring()
+    );
     // If sqlx counts an open transaction, use AND CHAIN, so that sqlx's own ROLLBACK below has a transaction to end. If
     // it counts none, still roll back, because a dropped BEGIN may have opened one. At worst, that makes the server log
     // a warning.
@@ -340,7 +390,12 @@ async fn roll_back_own(
             start(conn.ping());
         }
     }
-    Ok(())
+    let has_committed = result.first(nonce)?.try_get(1)?;
+    Ok(if has_committed {
+        Undone::Committed
+    } else {
+        Undone::Everything
+    })
 }
 
 /// Rolls back to the delivery's savepoint in a caller's transaction. Fails if the body has rolled back further: an

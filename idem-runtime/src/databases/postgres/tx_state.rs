@@ -46,6 +46,7 @@ static CAPTURE: LazyLock<Template> = LazyLock::new(|| {
 
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct TxState {
     /// `None` before the claim.
     captured: Option<CapturedState>,
@@ -67,6 +68,10 @@ pub struct TxState {
     /// Whether storing the value has sealed the transaction, and left the body's settings as they were.
     pub(crate) is_sealed: bool,
     pub(crate) group: Option<GroupState>,
+    /// Whether the message is claimed in the table by days.
+    pub(crate) has_day: bool,
+    /// The result of the rollback, if that has already run to find out whether the body has committed.
+    pub(crate) undone: Option<sqlx::Result<()>>,
 }
 
 /// Which form of the seal, the check before COMMIT, a packet has. The claim decides that.
@@ -257,7 +262,7 @@ pub(crate) fn claim_savepoint(depth: usize) -> String {
     format!("idem_claim_{depth}")
 }
 
-/// Whether one of the columns of [`TxState::restoring`] has changed a setting.
+/// Whether one of the columns of [`TxState::restoring`], which begin with the third, has changed a setting.
 pub(crate) fn has_restored(row: &PgRow) -> bool {
-    (1..row.len()).any(|column| row.try_get_raw(column).is_ok_and(|value| !value.is_null()))
+    (2..row.len()).any(|column| row.try_get_raw(column).is_ok_and(|value| !value.is_null()))
 }

@@ -387,7 +387,7 @@ impl<DB: Backend> Attempt<DB> {
     async fn find_dropped_claim(&self, message: &MessageRequest<'_>) -> Option<Error> {
         self.abort.as_ref()?;
         let dropped = self.received.trail().dropped_claim.take()?;
-        if !Box::pin(is_committed(&self.pool, &dropped)).await {
+        if !Box::pin(is_committed(&self.pool, &dropped, message.consumer, message.name())).await {
             return None;
         }
         let claim = CommittedClaim {

@@ -3,8 +3,7 @@
 use std::error::Error as StdError;
 
 use crate::backend::Backend;
-use crate::backend::transactions::OwnClaim;
-use crate::backend::transactions::{CommitFailure, CommitOptions};
+use crate::backend::transactions::{CommitFailure, CommitOptions, OwnClaim, Undone};
 use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::connection::{Cleanup, OnCommit};
@@ -109,6 +108,11 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         }
     }
 
+    /// Finds out what became of the transaction, and may do the work of [`roll_back_body`](Self::roll_back_body), which has to follow.
+    pub(crate) async fn roll_back_if_open(&mut self) -> Undone {
+        DB::roll_back_if_open(self.conn, &mut self.cleanup.tx_state, self.outer, self.returns_to_pool).await
+    }
+
     /// Rolls back the body's work. If the rollback fails, abandons the connection and returns the rollback's error.
     pub(crate) async fn roll_back_body(&mut self) -> Option<sqlx::Error> {
         let undone = DB::undo(self.conn, &mut self.cleanup.tx_state, self.outer, self.returns_to_pool).await;
@@ -120,9 +124,9 @@ impl<'s, DB: Backend> Armed<'s, DB> {
     }
 
     /// Asks whether the claim is committed, after a rollback that has succeeded.
-    pub(crate) async fn is_committed(&mut self, claim: &OwnClaim) -> sqlx::Result<bool> {
+    pub(crate) async fn is_committed(&mut self, claim: &OwnClaim, consumer: &str, key: &str) -> sqlx::Result<bool> {
         self.cleanup.close = DB::CLOSES;
-        let is_committed = DB::is_committed(self.conn, claim).await?;
+        let is_committed = DB::is_committed(self.conn, claim, consumer, key).await?;
         self.cleanup.close = false;
         Ok(is_committed)
     }

@@ -61,19 +61,22 @@ impl<'s, DB: Backend> Steps<'s, DB> {
             .and_then(|_| DB::own_claim(self.armed.parts().1, outer, proof));
         let mut undone = Undone::Nothing;
         let mut answer = None;
+        let consumer = self.claimant.map_or("", |claimant| claimant.consumer);
+        let key = self.claimant.and_then(Claimant::first_key).unwrap_or_default();
 
         // The checks share the rollback's deadline, because they would wait behind the same abandoned query.
         let rollback = Box::pin(async {
-            let (conn, tx_state) = self.armed.parts();
             if suspect.is_some() {
-                undone = DB::roll_back_if_open(conn, tx_state, outer).await;
+                undone = self.armed.roll_back_if_open().await;
             }
-            if undone != Undone::Nothing {
-                suspect = None;
+            match undone {
+                Undone::Nothing => {}
+                Undone::Committed => answer = Some(true),
+                Undone::Part | Undone::Everything => suspect = None,
             }
             let error = self.armed.roll_back_body().await;
-            if let (Some(claim), None) = (&suspect, &error) {
-                answer = self.armed.is_committed(claim).await.ok();
+            if let (Some(claim), None, None) = (&suspect, answer, &error) {
+                answer = self.armed.is_committed(claim, consumer, key).await.ok();
             }
             error
         });
@@ -91,7 +94,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
 
         if let (Some(claimant), Some(claim)) = (self.claimant, &suspect) {
             if let (None, Some(pool)) = (answer, claimant.pool) {
-                answer = Some(Box::pin(is_committed(pool, claim)).await);
+                answer = Some(Box::pin(is_committed(pool, claim, consumer, key)).await);
             }
             if answer == Some(true) {
                 return RolledBack::Committed(claimant.note_committed_claims());
@@ -105,10 +108,10 @@ impl<'s, DB: Backend> Steps<'s, DB> {
 }
 
 /// Asks on a new connection, because the pool's may all be in use. Any doubt counts as no.
-pub(crate) async fn is_committed<DB: Backend>(pool: &Pool<DB>, claim: &OwnClaim) -> bool {
+pub(crate) async fn is_committed<DB: Backend>(pool: &Pool<DB>, claim: &OwnClaim, consumer: &str, key: &str) -> bool {
     let asking = async {
         let mut conn = DB::Connection::connect_with(&pool.connect_options()).await?;
-        let is_committed = DB::is_committed(&mut conn, claim).await;
+        let is_committed = DB::is_committed(&mut conn, claim, consumer, key).await;
         conn.close().await.ok();
         is_committed
     };

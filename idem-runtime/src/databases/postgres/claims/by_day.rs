@@ -71,6 +71,7 @@ pub(super) async fn insert_by_day(
     values: Vec<Value>,
 ) -> sqlx::Result<InsertOutcome> {
     let row = INSERT_BY_DAY.run(conn, options, tx_state, rows.len(), values).await?;
+    tx_state.has_day = true;
 
     // After the `COLUMNS` columns of the transaction's state, the row has the new keys, the first day without a
     // partition, an array that describes the existing partitions, and today's date.
