@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use idem::error::Marked;
 use idem::failures::Reason;
-use idem::internal::timeout_error;
+use idem::internal::{Culprit, timeout_error};
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
@@ -82,6 +82,11 @@ impl<DB: Backend> MessageContext<DB> {
             && let Some(handler) = Box::pin(self.next_to_be_held_up(caller)).await
         {
             message.mark_as_holding_up(&handler);
+        }
+        // The database's only writer was busy with something else, so the message's next handler has to wait for this one.
+        let is_locked_out = judgement.verdict.reason() == Reason::InFlight && judgement.culprit == Culprit::Database;
+        if DB::MOST_WRITERS == 1 && is_locked_out && target.has_rivals {
+            return CallResult::blocked(Blocker::Busy, "another transaction is writing to the database");
         }
         self.note_call(target, &judgement, &message);
         if let Some((unmarked, handler)) = self.status().unmarked.get().zip(target.consumer()) {

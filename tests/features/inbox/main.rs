@@ -84,6 +84,7 @@ mod sqlite {
     type Db = sqlx::Sqlite;
     const SERIAL: &str = "integer PRIMARY KEY";
     mod batches;
+    mod busy_writer;
     mod contract;
     mod fetching;
     mod generics;
