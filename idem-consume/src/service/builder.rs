@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::doctor::Report;
-use idem::internal::LeaseCheck;
+use idem::internal::{LeaseCheck, OwnerWatch};
 use idem::outbox::{Publisher, Relay};
 use idem::{Backend, Outbox, Pruner, Tenant};
 use sqlx::Pool;
@@ -111,6 +111,8 @@ pub(super) struct Settings<DB: Backend> {
     /// Whether startup compares the handlers' keys and routes with those stored in the database, and then stores them.
     /// The test harness does neither.
     pub(super) declares: bool,
+    /// Set while the service runs, so that its inboxes deliver no messages of another namespace.
+    pub(super) owner_watch: Option<Arc<OwnerWatch>>,
     /// The names that were passed to `Service::accept`.
     pub(super) accepted: Vec<String>,
     pub(super) grace: Duration,
@@ -172,6 +174,7 @@ impl<DB: Backend> Service<DB> {
             settles: false,
             waived: Vec::new(),
             declares: true,
+            owner_watch: None,
             accepted: Vec::new(),
             grace: Duration::from_secs(25),
             replay_every: Duration::from_secs(5),

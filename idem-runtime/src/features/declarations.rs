@@ -100,7 +100,7 @@ mod facts;
 pub(crate) mod hazard;
 mod history;
 pub(crate) mod lost_routes;
-mod owner_check;
+pub(crate) mod owner_check;
 mod plan;
 mod prefixes;
 pub(crate) mod program;

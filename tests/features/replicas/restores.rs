@@ -63,3 +63,21 @@ async fn p21_a_service_stops_before_it_replays_another_namespaces_dead_letters()
     });
     assert_eq!(count(&world, "effects").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_service_without_a_relay_stops_before_it_takes_another_namespaces_job() {
+    let world = World::in_short_form().await;
+    let mut staging = world.start("job=first no-relay");
+    world.send_jobs("job", 0..1).await;
+    world.ends_with("first", 0..1).await;
+
+    world.execute(PRODUCTION_OWNS_ALL).await;
+    world.send_jobs("job", 1..21).await;
+    block_in_place(|| {
+        staging.wait_for("the refusal", |line| {
+            line.starts_with("error") && line.contains(REFUSAL)
+        })
+    });
+    assert_eq!(world.applied("first").await, [0]);
+    assert_eq!(count(&world, "idem_inbox").await, 20);
+}

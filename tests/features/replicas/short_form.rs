@@ -13,7 +13,7 @@ use super::Db;
 use super::service::{first, mail, second};
 use crate::setting;
 
-/// `ROUTES` has words such as `paid=first`, and `ignore`, `ignore-spam`, `serve`, `web`, `waive`, `schedule`, `broker` or `check`.
+/// `ROUTES` has words such as `paid=first`, and `ignore`, `ignore-spam`, `serve`, `web`, `waive`, `no-relay`, `schedule`, `broker` or `check`.
 /// `SENDER` names the webhook.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
@@ -32,6 +32,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             None if word == "ignore-spam" => service.ignore("sent").ignore("spam"),
             None if word == "serve" => serve(service, &pool).await?,
             None if word == "web" => service.schedule("tick", "* * * * *").consume_elsewhere(),
+            None if word == "no-relay" => service.relay_elsewhere(),
             None if word == "schedule" => service.schedule("yearly", "0 0 1 1 *"),
             None if word == "broker" => {
                 let consumer = Consumer::new(format!("queue-{}", std::process::id()), InMemory::new(), Id::Producer);
