@@ -12,6 +12,9 @@ use crate::service::health::Monitor;
 use crate::service::routes::{RouteEntry, Routes};
 use crate::service::start::judge::Judge;
 
+/// The name of the check for a consumer without an inbox. A program that waives it has chosen to have none.
+pub(super) const WAIT_IN_INBOX: &str = "wait-in-inbox";
+
 pub(super) fn check_routes<DB: Backend>(routes: &Routes<DB>, judge: &Judge) {
     for entry in &routes.entries {
         if let Some(finding) = short_timeout(entry, routes.timeout) {
@@ -76,7 +79,7 @@ pub(super) fn without_inbox(consumer: &str) -> Finding {
          holds up all other handlers, and messages become dead letters if a migration runs late"
     );
     let remedy = "call `wait_in_inbox(Waiting::new())` on the `Consumer`, or use `Service::broker`";
-    Finding::warning("wait-in-inbox", what, remedy)
+    Finding::warning(WAIT_IN_INBOX, what, remedy)
 }
 
 /// Warns of each handler whose call to an external API may take longer than a shutdown waits for it.

@@ -207,7 +207,7 @@ impl<DB: Backend> Service<DB> {
 }
 
 impl<DB: Backend, S> Service<DB, S> {
-    /// Adds a consumer that has its own routes, and none of the defaults of [`on`](Self::on). Consumers without a
+    /// Adds a consumer that has its own routes. Consumers without a
     /// [`limit`](crate::Consumer::limit) share one: the pool's size less its [reserve](Self::reserve).
     ///
     /// Prefer [`broker`](Self::broker), unless the queue needs routes of its own or has an envelope.
@@ -231,8 +231,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// # Failures
     ///
     /// The service does not start if two consumers have the same name, or if a [`Router`] has an invalid route. A
-    /// message that has to be retried waits at its broker or in the process, unless you call
-    /// [`wait_in_inbox`](crate::Consumer::wait_in_inbox) on the consumer.
+    /// message that has to be retried waits in the inbox, except in the cases that [`Router`] lists.
     pub fn consume(mut self, router: impl IntoRouter<DB, S>) -> Self {
         self.routers.push(router.into_router());
         self

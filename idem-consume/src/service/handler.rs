@@ -188,18 +188,11 @@ pub(super) type ErasedHandler<DB, S = ()> =
 
 pub(super) type Delivering = BoxFuture<'static, Result<HandlerRun, HandlerError>>;
 
-/// Wraps a handler in a closure that runs its extractors and then calls it. With `counts_attempts`, a handler without
-/// `attempts` gets those of the consumer's policy.
+/// Wraps a handler in a closure that runs its extractors and then calls it.
 pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(
     handler: impl Handler<DB, P, Kind>,
-    counts_attempts: bool,
 ) -> ErasedHandler<DB, S> {
-    Arc::new(move |mut source, messages, state| {
-        if counts_attempts {
-            source = source.counting_attempts();
-        }
-        Ok(handler.call(source, P::take(messages, state)?))
-    })
+    Arc::new(move |source, messages, state| Ok(handler.call(source, P::take(messages, state)?)))
 }
 
 /// Returns whether the handler takes several messages at a time. Fails if its parameters do not fit its attribute, so

@@ -32,6 +32,7 @@ use crate::service::router::refusal_or;
 use crate::service::run::name_the_store;
 use crate::service::schedule::Schedule;
 use crate::service::settled::{PAUSE, Workload, open_for_test};
+use crate::service::start::inbox::with_inboxes;
 use crate::testing::InMemory;
 
 /// How much real time the service may take to finish all work that is due.
@@ -389,6 +390,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         }
 
         // Let retries wait in the inbox, where `advance` can move their times.
+        service.routers = with_inboxes(service.routers, &service.settings);
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {
             router.consumer.waiting.get_or_insert_with(Waiting::new);
             router

@@ -25,8 +25,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Calls this handler for each message whose type matches the [pattern](Router::on). If the handler takes a `State`,
     /// call [`state`](Self::state) first.
     ///
-    /// The messages come from the service's own [inbox](Self::inbox), and from each [`broker`](Self::broker). Compared
-    /// with a [`Consumer`] that you build yourself, these routes have safer defaults:
+    /// The messages come from the service's own [inbox](Self::inbox), and from each [`broker`](Self::broker). These routes have
+    /// safer defaults than a [`Consumer`] that runs by itself:
     ///
     /// - A message that has failed waits in the inbox, under [`Policy::patient`](idem::Policy::patient). So an outage or
     ///   a late migration holds up no other handler, and makes no dead letter. Every error is retried, unless it is

@@ -10,8 +10,8 @@ use idem::internal::Pattern;
 use crate::consumer::Consumer;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
-use crate::inbox::resends;
-use crate::message::id::Id;
+use crate::inbox::{Waiting, resends};
+use crate::message::id::{Id, Order};
 use crate::message::reader::Switch;
 use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;
@@ -24,7 +24,7 @@ use crate::service::routes::{RouteEntry, Routes};
 /// [`Service::consume`](crate::Service::consume) runs it. `S` is the service's state.
 ///
 /// You need a router if a queue has its own routes, or an [envelope](Self::envelope). Otherwise,
-/// [`Service::on`](crate::Service::on) is shorter, and has safer defaults.
+/// [`Service::on`](crate::Service::on) is shorter.
 ///
 /// ```
 /// use idem::consumer::{Broker, Consumer};
@@ -55,11 +55,12 @@ use crate::service::routes::{RouteEntry, Routes};
 /// # Compared with `Service::on`
 ///
 /// Routes on the service are called the *short form*, and routers the *long form*. One service can use both. A router
-/// has none of the defaults that [`Service::on`](crate::Service::on) lists:
+/// has the defaults that [`Service::on`](crate::Service::on) lists, with these exceptions:
 ///
-/// - Failed messages wait at the broker, and startup warns, unless you call [`Consumer::wait_in_inbox`]. Under an
-///   order, they block their keys, and other keys continue only until the blocked messages fill the prefetch.
-/// - A handler without `attempts` relies on the broker's count, which a restart can reset. A message that crashes the
+/// - Failed messages wait at the broker if the consumer has an order, if the inbox's table is missing and cannot be created, or if
+///   the service calls `waive("wait-in-inbox")`. To change that, call [`Consumer::wait_in_inbox`]. Under an order, they block
+///   their keys, and other keys continue only until the blocked messages fill the prefetch.
+/// - There, a handler without `attempts` relies on the broker's count, which a restart can reset. A message that crashes the
 ///   process is then never dead-lettered.
 /// - Startup fails if the outbox has events, unless you call `publish_to` or `relay_elsewhere`.
 /// - `/readyz` is the same as `/healthz`, unless the service serves requests.
@@ -178,10 +179,6 @@ impl<DB: Backend, S> Router<DB, S> {
             entry.route_numbers.push(number);
             return Ok(());
         }
-        // For routes of `Service::on`, count failed attempts even if the handler has no `attempts`. Exclude a handler
-        // whose `each` iterates over the parts of one message and not over a batch: attempts belong to messages, not to
-        // their parts.
-        let counts_attempts = self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
         entries.push(RouteEntry {
             patterns: vec![pattern],
             route_numbers: vec![number],
@@ -191,7 +188,7 @@ impl<DB: Backend, S> Router<DB, S> {
             is_lagging: false,
             skips_resends: self.is_own && resends::are_duplicates_for(declared),
             workload: Workload::new(declared, None, None),
-            call: erase(handler, counts_attempts),
+            call: erase(handler),
         });
         Ok(())
     }
@@ -300,6 +297,19 @@ impl<DB: Backend, S> Router<DB, S> {
     /// only if the keys' values always differ too. Otherwise one of the handlers takes the message for a duplicate.
     pub fn allow_shared_consumers(mut self) -> Self {
         self.routes.allows_shared_consumers = true;
+        self
+    }
+
+    /// Whether the consumer can start to use the inbox during a rolling deploy. One with an order cannot, because the old
+    /// replicas would let later messages overtake those that wait there.
+    pub(super) fn may_gain_inbox(&self) -> bool {
+        self.consumer.waiting.is_none() && self.consumer.reader.order == Order::Any
+    }
+
+    pub(super) fn with_inbox(mut self) -> Self {
+        self.consumer = self.consumer.wait_in_inbox(Waiting::new());
+        self.routes.reader.order = self.consumer.reader.order.clone();
+        self.routes.policy = self.consumer.policy.clone();
         self
     }
 

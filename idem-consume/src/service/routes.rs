@@ -321,6 +321,17 @@ impl<DB: Backend, S> Routes<DB, S> {
 }
 
 impl<DB: Backend> Routes<DB> {
+    /// Gives the handlers without `attempts` those of the consumer's policy. That excludes a handler whose `each` goes through the
+    /// parts of one message, because attempts belong to messages.
+    pub(super) fn count_attempts(&mut self) {
+        for entry in &mut self.entries {
+            if entry.declared.can_count_attempts() && entry.declared.is_batch == entry.takes_batches {
+                let call = Arc::clone(&entry.call);
+                entry.call = Arc::new(move |source, messages, state| call(source.counting_attempts(), messages, state));
+            }
+        }
+    }
+
     /// Converts the routes to the function with which a running consumer finds a message's handlers. A batch handler
     /// (one with `each`) runs at most `transactions` batches at once. `entrances` has the entrance of each entry.
     pub(super) fn for_loop(

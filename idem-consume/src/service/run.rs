@@ -17,8 +17,10 @@ use crate::service::context::Context;
 use crate::service::health::{Monitor, NOT_RUNNING};
 use crate::service::lifecycle::StopCause;
 use crate::service::log;
+use crate::service::router::Router;
 #[cfg(feature = "serve")]
 use crate::service::server::Server;
+use crate::service::start::inbox::add_inboxes;
 use crate::stop::{StopSignal, with_signal};
 
 const POOL_CLOSED: &str = "the pool was closed while the service was running; stop the service first";
@@ -149,7 +151,7 @@ impl<DB: Backend> Service<DB> {
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
             expects_shared_ids: settings.waived.iter().any(|check| check == super::twins::CHECK),
         });
-        let assembly = Assembly::new(self.routers, &settings, context)?;
+        self.routers.iter().try_for_each(Router::check)?;
 
         // Open the port before the checks, which may wait for the database. Until they pass, only safe methods such as
         // GET are served, and the others wait.
@@ -162,17 +164,24 @@ impl<DB: Backend> Service<DB> {
             }
             None => None,
         };
-        let is_prepared = tokio::select! {
-            prepared = assembly.prepare(&settings) => prepared.map(|()| true),
-            _ = &mut stop => Ok(false),
+        let preparing = async {
+            let routers = add_inboxes(self.routers, &settings).await?;
+            let assembly = Assembly::new(routers, &settings, context)?;
+            assembly.prepare(&settings).await?;
+            Ok(assembly)
         };
-        if !matches!(is_prepared, Ok(true)) {
+        let prepared = tokio::select! {
+            biased;
+            prepared = preparing => prepared.map(Some),
+            _ = &mut stop => Ok(None),
+        };
+        let Ok(Some(assembly)) = prepared else {
             #[cfg(feature = "serve")]
             if let Some(server) = &server {
                 server.abandon().await;
             }
-            return is_prepared.map(drop);
-        }
+            return prepared.map(drop);
+        };
 
         let service = settings.monitor.health().name;
         let routes = assembly.describe_routes();

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::error::Error;
 use crate::service::builder::{Events, Service};
+use crate::service::start::inbox::add_inboxes;
 use crate::testing::InMemory;
 
 /// How often a test looks for work.
@@ -26,8 +27,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     ///
     /// As for [`run_until`](Self::run_until).
     pub async fn run_until_settled(self, broker: &InMemory) -> Result<(), Error> {
-        let service = self.connect_own_inbox()?;
+        let mut service = self.connect_own_inbox()?;
         let pool = service.settings.pool.clone();
+
+        // An in-memory database ends with its last connection, and the stop may cost the pool its own. So keep an extra
+        // one open until the pool has a connection again.
+        let keeper = open_for_test(&pool).await;
+        service.routers = add_inboxes(service.routers, &service.settings).await?;
         let monitor = service.monitor();
         let with_inbox = service
             .routers
@@ -47,9 +53,6 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             }
         };
 
-        // An in-memory database ends with its last connection, and the stop may cost the pool its own. So keep an extra
-        // one open until the pool has a connection again.
-        let keeper = open_for_test(&pool).await;
         let ended = service.for_test().run_until(settled).await;
         drop(pool.acquire().await);
         drop(keeper);
@@ -58,7 +61,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
 
     pub(super) fn for_test(mut self) -> Self {
         self.settings.settles = true;
-        self.waive("durability").waive("wait-in-inbox").replay_every(PAUSE)
+        self.waive("durability").replay_every(PAUSE)
     }
 }
 

@@ -33,6 +33,7 @@ mod postgres {
     mod outages;
     mod queue;
     mod resends;
+    mod routers;
     mod routes;
     mod searches;
     mod settings;
@@ -64,6 +65,7 @@ mod mysql {
     mod outages;
     mod queue;
     mod resends;
+    mod routers;
     mod routes;
     mod searches;
     mod settings;
@@ -94,6 +96,7 @@ mod sqlite {
     mod outages;
     mod queue;
     mod resends;
+    mod routers;
     mod routes;
     mod settings;
     mod short_form;

@@ -227,7 +227,6 @@ impl World {
         .await;
     }
 
-    #[allow(dead_code, reason = "no case on SQLite needs it")]
     pub(super) async fn until_called(&self, start: &str, count: usize) {
         until(&format!("{count} calls of `{start}`"), async || {
             self.script.count(start) >= count
