@@ -102,7 +102,7 @@ pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> O
 /// Returns the warning about events with keys on a queue that cannot keep their order among several processes.
 pub(crate) fn unordered_replicas(consumer: &str, system: &str) -> Option<Finding> {
     let remedy = match system {
-        "rabbitmq" => "move to a new queue with `declare()` and `single_active_consumer()`",
+        "rabbitmq" => "move to a new queue with `declare()`",
         "aws_sqs" => "move to a new FIFO queue",
         // idem cannot tell what any other broker does with several processes.
         _ => return None,

@@ -5,3 +5,4 @@ pub(crate) mod lease;
 pub(crate) mod poll;
 pub(crate) mod schedule;
 pub(crate) mod supervisor;
+pub(crate) mod turns;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::acks::RawDelivery;
 use super::buffer::ReceiveBuffer;
 use super::publisher::Publisher;
+use super::standby::Standby;
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, is_refused, limit};
 use crate::brokers::{Incoming, Session, SessionOptions};
 use crate::error::{Error, Resubscribe};
@@ -87,6 +88,10 @@ pub(super) async fn open(
         // Check that the queue is not a RabbitMQ stream, which is not supported. Only a queue without consumers needs
         // this check, because a stream always reports zero.
         topology.refuse_stream(&connection).await?;
+    }
+
+    if options.is_exclusive && find(&channel, topology.queue("")?).await?.consumer_count() > 0 {
+        return Ok(Box::new(Standby::new(connection, channel, topology.queue("")?)));
     }
 
     let mut arguments = FieldTable::default();

@@ -100,7 +100,8 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         self.end_in(Duration::ZERO).await.ok();
     }
 
-    async fn end_in(&self, time: Duration) -> Result<bool, Error> {
+    /// Makes the lease end after this time. Returns `false` if it turns out to be lost.
+    pub(super) async fn end_in(&self, time: Duration) -> Result<bool, Error> {
         let update = end_statement(DB::SYNTAX, &self.ours, time);
         Ok(autonomous::run_on_or(self.pool, &update, self.failed).await?.changed > 0)
     }

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::flush;
-use crate::stage::{World, until};
+use crate::stage::{Line, Rabbit, World, until};
 
 const KEYS: usize = 10;
 const EVENTS: usize = 40;
@@ -28,6 +28,10 @@ async fn record(tx: &mut PgConnection, MessageId(id): MessageId, Json(number): J
 /// The services that read a world's broker.
 #[derive(Default)]
 struct Replicas {
+    /// Whether a RabbitMQ queue has a single active consumer.
+    is_single: bool,
+    /// The URL of RabbitMQ, if it is not the world's.
+    url: Option<String>,
     stop: CancellationToken,
     monitors: Vec<Monitor>,
     tasks: Vec<JoinHandle<Result<(), idem_consume::Error>>>,
@@ -36,11 +40,12 @@ struct Replicas {
 impl Replicas {
     /// Starts this many more, and waits until they are healthy.
     async fn add(&mut self, world: &World, replicas: usize) {
-        let setup = &world.setup;
+        let mut setup = world.setup.clone();
+        setup.broker = self.url.clone().unwrap_or(setup.broker);
         for _ in 0..replicas {
             let service = Service::new(&world.database.pool(40).await, "consumers");
             let service = match setup.kind {
-                Kind::Rabbit if replicas > 1 => service.broker(setup.queue().single_active_consumer(), Id::Event),
+                Kind::Rabbit if self.is_single => service.broker(setup.queue().single_active_consumer(), Id::Event),
                 Kind::Rabbit => service.broker(setup.queue(), Id::Event),
                 Kind::Kafka => service.broker(setup.topic(), Id::Event),
                 Kind::Nats => service.broker(setup.nats(), Id::Event),
@@ -97,8 +102,11 @@ async fn assert_in_order(world: &World) {
 }
 
 /// Runs replicas until they have handled the events, checks each key's order, and returns their findings.
-async fn consume_in_order(world: &World, count: usize) -> String {
-    let mut replicas = Replicas::default();
+async fn consume_in_order(world: &World, count: usize, is_single: bool) -> String {
+    let mut replicas = Replicas {
+        is_single,
+        ..Replicas::default()
+    };
     replicas.add(world, count).await;
     consume(world, 0..EVENTS).await;
     assert_in_order(world).await;
@@ -141,18 +149,61 @@ async fn p14_a_replica_that_begins_to_take_turns_returns_its_events_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_two_replicas_keep_the_order_of_a_key_on_nats_redis_and_rabbitmq() {
-    for kind in [Kind::Nats, Kind::Redis, Kind::Rabbit] {
+    for (kind, is_single) in [
+        (Kind::Nats, false),
+        (Kind::Redis, false),
+        (Kind::Rabbit, true),
+        (Kind::Rabbit, false),
+    ] {
         let world = World::new(kind).await;
         idem::Outbox::new(&world.pool).migrate().await.unwrap();
-        let findings = consume_in_order(&world, 2).await;
+        let findings = consume_in_order(&world, 2, is_single).await;
         assert!(!findings.contains("[order]"), "{findings}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_all_replicas_read_a_rabbitmq_queue_whose_events_have_no_key() {
+    let world = World::new(Kind::Rabbit).await;
+    idem::Outbox::new(&world.pool).migrate().await.unwrap();
+    let mut replicas = Replicas::default();
+    replicas.add(&world, 3).await;
+    world.store([world.event(0)]).await;
+    flush(&world, world.setup.relay(&world.pool)).await;
+    until("three consumers", async || world.rabbit().count("").await.1 == 3).await;
+    replicas.stop().await;
+    assert_eq!(world.effects().await.len(), 1);
+}
+
+/// The broker takes a frozen replica's messages back once it has missed its heartbeats.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_a_replica_takes_over_in_order_from_a_frozen_one_on_rabbitmq() {
+    let world = World::new(Kind::Rabbit).await;
+    idem::Outbox::new(&world.pool).migrate().await.unwrap();
+    let line = Line::to(&Rabbit::url()).await;
+    let mut holder = Replicas {
+        url: Some(format!("{}?heartbeat=2", line.url(&Rabbit::url()))),
+        ..Replicas::default()
+    };
+    holder.add(&world, 1).await;
+    consume(&world, 0..KEYS).await;
+    let mut others = Replicas::default();
+    others.add(&world, 2).await;
+
+    // The broker goes on sending to the holder, and nothing arrives.
+    line.freeze();
+    consume(&world, KEYS..EVENTS).await;
+    assert_in_order(&world).await;
+    others.stop().await;
+    holder.tasks.iter().for_each(JoinHandle::abort);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_one_process_keeps_the_order_on_any_other_queue_and_says_that_more_needs_a_new_one() {
     for kind in [Kind::Rabbit, Kind::Sqs] {
-        let findings = consume_in_order(&super::world(kind).await, 1).await;
+        let mut world = super::world(kind).await;
+        world.setup.declares = false;
+        let findings = consume_in_order(&world, 1, false).await;
         assert_eq!(findings.matches("move to a new").count(), 1, "{findings}");
     }
 }
