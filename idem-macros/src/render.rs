@@ -10,7 +10,7 @@ use crate::check::batch::Batch;
 use crate::check::captures;
 use crate::check::variables::{self, Variable};
 use crate::handler::{Handler, Transaction};
-use crate::types;
+use crate::{normal_form, types};
 
 mod body;
 mod effects;
@@ -422,6 +422,13 @@ impl DeliveryPrinter<'_> {
         }
         if let Some(settings) = register::settings(self.handler, self.args, &self.runtime) {
             statements.extend(quote!(#runs.settings(#settings);));
+        }
+
+        // A service may supply a fingerprint for a message whose id is not unique.
+        let is_message_id = |(name, value): &(&str, String)| *name == "key" && value == "MessageId";
+        if !self.args.has("pool") && normal_form::parts(self.handler, self.args).iter().any(is_message_id) {
+            let message = self.message();
+            statements.extend(quote!(let #message = #message.with_content_of(#private::Source::received(&#source));));
         }
 
         // With the argument `received`, attach the message as it was received, which a dead letter would store.

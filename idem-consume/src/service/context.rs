@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
+use idem::retention::Handler as Declared;
 
 use crate::consumer::hazards;
 use crate::health::blocking;
 use crate::inbox::resends::{ResendWatch, Warn};
 use crate::message::Message;
-use crate::message::reader::Reader;
+use crate::message::reader::{OpenEnvelope, Reader};
 use crate::service::batches::{BatchMessage, Batcher};
 use crate::service::content::{AnyInbox, Content, inner};
+use crate::service::debezium;
 use crate::service::duplicates::DuplicateWatch;
-use crate::service::handler::{ErasedHandler, HandlerError, HandlerRun};
+use crate::service::handler::{Delivering, ErasedHandler, HandlerError, HandlerRun};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
 use crate::service::route_watch::RouteWatch;
@@ -43,13 +45,14 @@ impl Context {
     /// next batch.
     pub(super) async fn call<DB: Backend>(
         &self,
-        name: &'static str,
+        declared: &'static Declared,
         resends: Option<ResendWatch>,
         call: &ErasedHandler<DB>,
         batcher: Option<&Arc<Batcher<DB>>>,
         reader: &Reader,
         message: &Message<DB>,
     ) -> Result<HandlerRun, HandlerError> {
+        let name = declared.name;
         // The service logs failures itself, so keep the runtime from warning of them too.
         message.mark_as_logged();
 
@@ -66,18 +69,16 @@ impl Context {
             resends,
         };
 
-        // Build the future that runs the handler. If an extractor refuses the message, the future returns that error,
-        // so that the hooks see it too.
-        let delivery = match batcher {
-            Some(batcher) => {
-                let member = Arc::new(BatchMessage {
-                    content: content.share(),
-                    received: message.received.clone(),
-                });
-                Box::pin(Arc::clone(batcher).deliver(member))
-            }
-            None => call(message.worker(), (&content, &[]), &())
-                .unwrap_or_else(|(_, error)| Box::pin(std::future::ready(Err(HandlerError::new(error))))),
+        let may_share_id = |opened: &OpenEnvelope| debezium::is_position(message.id(), opened);
+        let delivery = if opened.as_deref().is_some_and(may_share_id) && declared.is_keyed_by_message_id() {
+            let call = Arc::clone(call);
+            let batcher = batcher.cloned();
+            let message = message.clone();
+            debezium::deliver(message.received.clone(), content.share(), move |content| {
+                start(&call, batcher.as_ref(), &message, content)
+            })
+        } else {
+            start(call, batcher, message, &content)
         };
         // The hooks have already seen a panic, so they skip the call that only counts it.
         let hooks = if !self.hooks.is_empty() && message.has_panicked() {
@@ -121,5 +122,26 @@ impl Context {
         {
             self.monitor.warn(&finding);
         }
+    }
+}
+
+/// Returns the future that runs the handler. If an extractor refuses the message, the future returns that error, so that the hooks
+/// see it too.
+fn start<DB: Backend>(
+    call: &ErasedHandler<DB>,
+    batcher: Option<&Arc<Batcher<DB>>>,
+    message: &Message<DB>,
+    content: &Content,
+) -> Delivering {
+    match batcher {
+        Some(batcher) => {
+            let member = Arc::new(BatchMessage {
+                content: content.share(),
+                received: message.received.clone(),
+            });
+            Box::pin(Arc::clone(batcher).deliver(member))
+        }
+        None => call(message.worker(), (content, &[]), &())
+            .unwrap_or_else(|(_, error)| Box::pin(std::future::ready(Err(HandlerError::new(error))))),
     }
 }

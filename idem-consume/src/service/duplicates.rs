@@ -79,11 +79,11 @@ impl DuplicateWatch {
     fn finding_of_events(&self) -> Finding {
         let what = format!(
             "`{}` has skipped CloudEvents as duplicates because they have the same id, but their payloads differ. All \
-             but the first may be lost. Debezium, for example, gives the same id to all rows of a snapshot or a COPY",
+             but the first may be lost",
             self.handler.name
         );
         let remedy = format!(
-            "add the row's own key to the handler's `key`, and send the skipped events again. If they really are \
+            "add what tells them apart to the handler's `key`, and send the skipped events again. If they really are \
              duplicates, call `waive(\"{CHECK}\")`"
         );
         Finding::warning(CHECK, what, &remedy)

@@ -382,7 +382,7 @@ impl<DB: Backend> Routes<DB> {
                 None
             };
             let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch, twins));
-            let name = entry.declared.name;
+            let declared = entry.declared;
             let resends = entry.resend_watch(context);
             let handler = move |message: Message<DB>| {
                 let shared = Arc::clone(&shared);
@@ -390,7 +390,7 @@ impl<DB: Backend> Routes<DB> {
                 async move {
                     let (context, call, batcher, reader, watch, twins) = &*shared;
                     let result = context
-                        .call(name, resends, call, batcher.as_ref(), reader, &message)
+                        .call(declared, resends, call, batcher.as_ref(), reader, &message)
                         .await;
                     context.watch_duplicates(watch, reader, &message, &result);
                     if let Some(twins) = twins

@@ -11,6 +11,7 @@ use crate::message::time::Time;
 use crate::protocol::request::{BatchEntry, BatchRequest, Invalid, MessageRequest, Request};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
+use crate::verdict::received::Received;
 
 /// A batch of messages that are claimed in one statement and processed in one transaction.
 ///
@@ -112,6 +113,22 @@ impl<'a> Batch<'a> {
     #[doc(hidden)]
     pub fn with_letters_if(self, counts_attempts: bool) -> Self {
         if counts_attempts { self.with_letters() } else { self }
+    }
+
+    /// For the attribute, if the key is a service's id: adds the fingerprints that the service has supplied, if any.
+    #[doc(hidden)]
+    pub fn with_content_of(mut self, received: Option<&Received>) -> Self {
+        if let (Ok(request), Some(received)) = (&mut self.request, received) {
+            for (index, message) in request.messages.iter_mut().enumerate() {
+                if let Some(member) = received.member(index) {
+                    member.supply_content(&mut message.fingerprint);
+                }
+            }
+            if request.has_letters {
+                self.single = request.single();
+            }
+        }
+        self
     }
 
     /// For the attribute, after all other arguments: the handler has `attempts`.

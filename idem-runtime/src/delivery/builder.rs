@@ -14,6 +14,7 @@ use crate::message::version::{ClaimedVersion, InvalidVersion, Version};
 use crate::protocol::request::{Invalid, MessageRequest};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
+use crate::verdict::received::Received;
 
 /// A builder for the delivery of one message, with the same options as the `#[idempotent]` attribute.
 ///
@@ -235,6 +236,17 @@ impl<'a> Delivery<'a> {
     #[doc(hidden)]
     pub fn with_letters_if(self, counts_attempts: bool) -> Self {
         if counts_attempts { self.with_letters() } else { self }
+    }
+
+    /// For the attribute, if the key is a service's id: adds the fingerprint that the service has supplied, if any.
+    #[doc(hidden)]
+    pub fn with_content_of(self, received: Option<&Received>) -> Self {
+        self.set(|request| {
+            if let (Some(received), None) = (received, request.version) {
+                received.supply_content(&mut request.fingerprint);
+            }
+            Ok(())
+        })
     }
 
     /// Says that the message may be dead-lettered, as it may under `attempts`.

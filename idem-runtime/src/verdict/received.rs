@@ -1,6 +1,8 @@
 //! `Received`: what came from the broker in one delivery.
 
 mod aborts;
+#[cfg(all(feature = "fingerprint", feature = "outbox"))]
+mod content;
 pub(crate) mod results;
 
 use std::fmt;
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
+use crate::message::fingerprint::Digest;
 use crate::util::decode;
 use crate::verdict::moment::Moment;
 use crate::verdict::policy::Policy;
@@ -263,6 +266,15 @@ impl Received {
     #[must_use]
     pub fn delivery_count(&self) -> u32 {
         self.0.attempt.unwrap_or(1).max(1 + u32::from(self.0.is_redelivered))
+    }
+
+    /// Gives a claim without a fingerprint the one that a service has supplied, if any. One that has its own does not use that.
+    pub(crate) fn supply_content(&self, fingerprint: &mut Option<Digest>) {
+        let content = &mut self.trail().content;
+        match fingerprint {
+            Some(_) => *content = None,
+            None => *fingerprint = *content,
+        }
     }
 
     pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {

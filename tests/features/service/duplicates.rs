@@ -114,7 +114,7 @@ async fn findings_about_one_id(envelope: Envelope, rows: [u32; 4]) -> String {
 async fn p18_three_skipped_cloud_events_with_one_id_and_different_payloads_cause_a_warning_and_nothing_else_does() {
     let findings = findings_about_one_id(Envelope::CloudEvents, [1, 2, 3, 4]).await;
     assert_has(&findings, WARNING);
-    assert_has(&findings, "Debezium");
+    assert_has(&findings, "may be lost");
 
     for (envelope, rows) in [
         (Envelope::CloudEvents, [1, 1, 1, 1]),
@@ -135,5 +135,8 @@ async fn p18_compressed_cloud_events_with_one_id_and_different_payloads_cause_th
         test.broker.publish("", gzip(&event));
     }
     let consumer = test.consumer_by(Id::Envelope).on("#", bill);
-    assert_has(&test.settle(consumer.envelope(Envelope::CloudEvents)).await, "Debezium");
+    assert_has(
+        &test.settle(consumer.envelope(Envelope::CloudEvents)).await,
+        "may be lost",
+    );
 }

@@ -11,6 +11,7 @@ mod batches;
 mod bodies;
 mod committed_claims;
 mod connection_limits;
+mod debezium;
 mod duplicates;
 mod envelopes;
 mod followers;

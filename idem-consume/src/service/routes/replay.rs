@@ -75,7 +75,7 @@ impl<DB: Backend> Routes<DB> {
                 message.mark_as_whole_batch();
             }
             let resends = entry.resend_watch(context);
-            let called = context.call(entry.declared.name, resends, &entry.call, None, &self.reader, &message);
+            let called = context.call(entry.declared, resends, &entry.call, None, &self.reader, &message);
             #[cfg(feature = "opentelemetry")]
             let called = {
                 let span = crate::delivery::otel::span(self.reader.system, &self.name, None, &message);

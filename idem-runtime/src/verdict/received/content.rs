@@ -1,0 +1,34 @@
+//! Lets a service tell apart messages that have one id, by a fingerprint of their content.
+
+use std::error::Error as StdError;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::error::Error;
+use crate::error::letter::LetterError;
+use crate::message::fingerprint::Digest;
+use crate::verdict::received::Received;
+
+#[doc(hidden)]
+impl Received {
+    /// Gives the message this content as its fingerprint, unless its handler has one or a version. Returns the content's hash, which
+    /// goes into keys, and so must never change.
+    #[must_use]
+    pub fn compare_content(&self, content: &[u8]) -> String {
+        let hash = hex::encode(&Sha256::digest(content)[..16]);
+        self.trail().content = Digest::compute(&hash).ok();
+        hash
+    }
+
+    /// Ends that comparison, and returns whether it has caused this error: the id belongs to another message, or this one's dead letter
+    /// has another key.
+    #[must_use]
+    pub fn has_other_content(&self, error: &(dyn StdError + 'static)) -> bool {
+        let mut trail = self.trail();
+        let is_other = matches!(
+            Error::find(error),
+            Some(Error::Mismatch | Error::Letter(LetterError::OtherMessage))
+        );
+        trail.content.take().is_some() && is_other && !trail.has_failed_body
+    }
+}

@@ -1,0 +1,97 @@
+//! Debezium's CloudEvents, whose id is a position in the database's log. All rows of a snapshot have the same.
+
+use idem_consume::service::{Envelope, Json};
+use serde_json::{Value, json};
+
+use super::*;
+
+const ID: &str = "name:shop;lsn:33816576;txId:555";
+
+#[idempotent(key = "id", consumer = "rows", retain = "forever")]
+async fn copy_row(
+    tx: &mut PgConnection,
+    MessageId(id): MessageId,
+    Json(data): Json<Value>,
+    State(script): State<Script>,
+) -> anyhow::Result<()> {
+    script.perform(tx, format!("row {}", data["row"])).await
+}
+
+#[idempotent(
+    each = "(MessageId(id), _) in rows",
+    key = "id",
+    consumer = "row-batches",
+    retain = "forever"
+)]
+async fn copy_rows(tx: &mut PgConnection, rows: Vec<(MessageId, Json<Value>)>) -> anyhow::Result<()> {
+    for (_, Json(data)) in rows {
+        write(tx, &format!("batch {}", data["row"])).await?;
+    }
+    Ok(())
+}
+
+/// Sends these rows under one id.
+fn send_snapshot(test: &Test, source: &str, rows: std::ops::Range<u32>) {
+    for row in rows {
+        let event = json!({"specversion": "1.0", "source": source, "id": ID, "type": "Row", "data": {"row": row}});
+        test.send("queue", "", &event.to_string());
+    }
+}
+
+fn routes(test: &Test) -> Routes {
+    let routes = test.consumer_by(Id::Envelope).on("#", copy_row);
+    routes.envelope(Envelope::CloudEvents)
+}
+
+#[tokio::test]
+async fn p18_each_row_of_a_snapshot_takes_effect_once() {
+    let test = Test::new().await;
+    for _ in 0..2 {
+        send_snapshot(&test, "/debezium/postgresql/shop", 0..6);
+        let findings = test.settle(routes(&test).on("#", copy_rows)).await;
+        assert!(!findings.contains("[duplicates]"), "{findings}");
+    }
+    let expected = ["batch", "row"].map(|kind| (0..6).map(move |row| format!("{kind} {row}")));
+    assert_eq!(
+        test.sorted_effects().await,
+        Vec::from_iter(expected.into_iter().flatten())
+    );
+    assert_eq!(test.letters().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_has_claimed_the_id() {
+    for failing in ["row 0", "row 1"] {
+        let test = Test::new().await;
+        test.script.fail(failing, Fault::Permanent);
+        for row in 0..3 {
+            send_snapshot(&test, "/debezium/postgresql/shop", row..row + 1);
+            test.settle(routes(&test)).await;
+        }
+        assert_eq!(test.letters().await.len(), 1, "{failing}");
+
+        test.script.mend(failing);
+        test.replay_all().await;
+        test.settle(routes(&test)).await;
+        assert_eq!(test.sorted_effects().await, ["row 0", "row 1", "row 2"]);
+        send_snapshot(&test, "/debezium/postgresql/shop", 0..3);
+        test.settle(routes(&test)).await;
+        assert_eq!(test.effects().await.len(), 3, "{failing}");
+        assert_eq!(test.letters().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn p17_a_claim_without_a_fingerprint_stays_a_duplicate_and_so_does_another_producers_id() {
+    let test = Test::new().await;
+    send_snapshot(&test, "/debezium/postgresql/shop", 0..1);
+    test.settle(routes(&test)).await;
+    let as_in_older_releases = sqlx::raw_sql("UPDATE processed_messages SET fingerprint = NULL");
+    as_in_older_releases.execute(&test.pool).await.unwrap();
+    send_snapshot(&test, "/debezium/postgresql/shop", 0..3);
+    send_snapshot(&test, "/shop", 7..8);
+    test.settle(routes(&test)).await;
+    send_snapshot(&test, "/shop", 8..9);
+    test.settle(routes(&test)).await;
+    assert_eq!(test.sorted_effects().await, ["row 0", "row 7"]);
+}
