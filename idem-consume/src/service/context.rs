@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
+use idem::internal::{placeholder_after, split_sender};
 use idem::retention::Handler as Declared;
 
+use crate::brokers::INBOX;
 use crate::consumer::hazards;
 use crate::health::blocking;
 use crate::inbox::resends::{ResendWatch, Warn};
@@ -68,6 +70,10 @@ impl Context {
             own_inbox,
             resends,
         };
+
+        if reader.system == INBOX && declared.is_keyed_by_message_id() {
+            refuse_placeholder(&content)?;
+        }
 
         let may_share_id = |opened: &OpenEnvelope| debezium::is_position(message.id(), opened);
         let delivery = if opened.as_deref().is_some_and(may_share_id) && declared.is_keyed_by_message_id() {
@@ -144,4 +150,16 @@ fn start<DB: Backend>(
         None => call(message.worker(), (content, &[]), &())
             .unwrap_or_else(|(_, error)| Box::pin(std::future::ready(Err(HandlerError::new(error))))),
     }
+}
+
+/// Fails if a webhook's id stands for a missing one. The sender's name would hide that from the claim.
+fn refuse_placeholder(content: &Content) -> Result<(), HandlerError> {
+    let (sender, _) = split_sender(content.topic().unwrap_or_default());
+    let Some(placeholder) = placeholder_after(sender, content.id()) else {
+        return Ok(());
+    };
+    Err(HandlerError::new(Marked::permanent(format!(
+        "`{sender}` has sent `{placeholder}` as the id, so this message cannot be told from others. Have the sender give each \
+         message its own id, and send this one again"
+    ))))
 }

@@ -20,6 +20,13 @@ pub(crate) fn find(key: &str) -> Option<&str> {
     ids.find(|id| WORDS.contains(&unquoted(id)) || *id == "\"\"")
 }
 
+/// Returns the placeholder that a webhook's id has after its sender's name or its tenant, if any.
+#[must_use]
+pub fn placeholder_after(sender: &str, id: &str) -> Option<&'static str> {
+    let (scope, own) = id.strip_prefix(sender)?.split_once(':')?;
+    whole(own).filter(|_| !sender.is_empty() && (scope.is_empty() || scope.starts_with('/')))
+}
+
 /// Whether a message's id is the nil UUID, by itself or after this sender's name.
 #[must_use]
 pub fn is_nil_uuid(sender: &str, id: &str) -> bool {
