@@ -98,7 +98,7 @@ fn message(args: &SendArgs) -> Result<NewRow, String> {
         event = event.not_before(SystemTime::now().checked_add(delay).ok_or("the delay is too long")?);
     }
 
-    let message = NewRow::message(&args.inbox, &args.id, event).map_err(|error| error.to_string())?;
+    let message = NewRow::by_hand(&args.inbox, &args.id, event).map_err(|error| error.to_string())?;
 
     // Catch invalid JSON now, before it becomes a dead letter. A leading byte order mark is allowed.
     if args.content_type == "application/json" {

@@ -211,7 +211,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
                 require("take the message", Publisher::publish(broker, &message).await);
             }
             Some((_, None)) => {
-                let message = require("take the message", NewRow::message(consumer, id, event));
+                let message = require("take the message", NewRow::by_hand(consumer, id, event));
                 let stored = Queue::new(&self.pool, consumer).put(&[message]).await;
                 require("take the message", stored);
             }

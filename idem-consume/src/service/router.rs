@@ -229,7 +229,7 @@ impl<DB: Backend, S> Router<DB, S> {
     }
 
     /// Acknowledges the messages that match this pattern and no route, without a dead letter. `"#"` ignores every
-    /// unknown type, except that of a job that was sent with `Inbox::send`.
+    /// unknown type, except that of a job, as `Inbox::send` and `idem send` add them.
     pub fn ignore(mut self, pattern: &str) -> Self {
         self.routes.ignored.push(Pattern::new(pattern));
         self

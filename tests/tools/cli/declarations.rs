@@ -1,5 +1,6 @@
 //! `idem accept` and `idem adopt`, and what `status`, `doctor`, `prune` and `days` make of the handlers' records.
 
+use idem::internal::JOB;
 use serde_json::json;
 
 use crate::db::{Db, on_each_database};
@@ -13,6 +14,7 @@ on_each_database! {
     p21_accept_without_a_name_shows_the_last_refusal_and_asks
     p21_each_command_that_looks_up_a_webhooks_own_id_names_the_stored_one
     p21_send_says_what_a_bare_id_would_do_and_asks_on_a_terminal
+    p18_send_adds_a_job_unless_the_type_names_a_sender
     p21_status_shows_ignored_types_route_warnings_and_wrong_paths
 }
 
@@ -210,6 +212,20 @@ async fn p21_send_says_what_a_bare_id_would_do_and_asks_on_a_terminal(db: Db) {
     let sent = db.line("send shop stripe:invoice.paid {} --id evt_2");
     assert!(sent.stderr.contains("if the webhook arrives too"), "{}", sent.stderr);
     assert_eq!(db.number("SELECT count(*) FROM idem_inbox").await, 3);
+}
+
+async fn p18_send_adds_a_job_unless_the_type_names_a_sender(db: Db) {
+    db.line("migrate --letters --inbox").done();
+    db.line("send shop remind {} --id job").done();
+    db.line("send shop stripe:paid {} --id stripe:evt_1").done();
+    let mark = if db.url.starts_with("postgres") {
+        format!("position('{JOB}' in headers)")
+    } else {
+        format!("instr(headers, '{JOB}')")
+    };
+    let jobs = format!("SELECT count(*) FROM idem_inbox WHERE {mark} > 0");
+    assert_eq!(db.number(&jobs).await, 1);
+    assert_eq!(db.number(&format!("{jobs} AND message_id = 'job'")).await, 1);
 }
 
 async fn p21_status_shows_ignored_types_route_warnings_and_wrong_paths(db: Db) {

@@ -13,6 +13,7 @@ use crate::features::inbox::wait::{LONGEST, Wait};
 use crate::features::outbox::Outgoing;
 use crate::message::invalid_event::InvalidEvent;
 use crate::message::key::MAX_KEY_BYTES;
+use crate::message::pattern::split_sender;
 use crate::message::tombstone::time_of;
 use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers};
 
@@ -77,6 +78,19 @@ impl NewRow {
     /// If the id or the event is invalid.
     pub fn job(queue: &str, id: &str, event: Event) -> Result<Self, InvalidEvent> {
         Self::with_id(queue, id, event, Some((JOB, "true")))
+    }
+
+    /// For a message that an operator or a test sends. It is a [`job`](Self::job), unless its type names a webhook's sender.
+    ///
+    /// # Errors
+    ///
+    /// If the id or the event is invalid.
+    pub fn by_hand(queue: &str, id: &str, event: Event) -> Result<Self, InvalidEvent> {
+        let message = Self::message(queue, id, event.clone())?;
+        match split_sender(&message.topic) {
+            ("", _) => Self::job(queue, id, event),
+            _ => Ok(message),
+        }
     }
 
     fn with_id(queue: &str, id: &str, event: Event, mark: Option<(&str, &str)>) -> Result<Self, InvalidEvent> {
