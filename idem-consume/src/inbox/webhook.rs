@@ -219,7 +219,8 @@ impl Webhook {
     /// Stores only Stripe's live events, or with `false` only its test events. The others get a 204, and are counted.
     /// Fails for any other sender.
     ///
-    /// Without this, both are stored, and the route warns once it has seen both.
+    /// Without this, test events are left out once the sender has sent a live one, because Stripe Connect sends both to a live
+    /// endpoint. The database remembers that for each namespace and sender, until `idem adopt`.
     pub fn livemode(mut self, is_live: bool) -> Result<Self, Error> {
         if !matches!(self.check, Check::Signed(Sender::Stripe, _)) {
             return Err(Error::Settings(

@@ -99,6 +99,8 @@ pub(crate) mod declaration;
 mod facts;
 pub(crate) mod hazard;
 mod history;
+#[cfg(feature = "effects")]
+pub(crate) mod live_senders;
 pub(crate) mod lost_routes;
 pub(crate) mod owner_check;
 mod plan;

@@ -21,7 +21,7 @@ use tower::ServiceExt as _;
 use super::world::{Fault, Running, Script, World, book, mail, numbered, refusal};
 use super::{Db, only_on};
 
-const SECRET: &str = "whsec_secret";
+pub(super) const SECRET: &str = "whsec_secret";
 const MIB: usize = 1 << 20;
 
 fn mac(key: &[u8], text: &str) -> Vec<u8> {
@@ -59,15 +59,15 @@ fn from_standard(key: &[u8], id: &str, body: &str) -> Request<Body> {
     request.body(body.to_owned().into()).unwrap()
 }
 
-fn app(world: &World, webhook: Webhook) -> Router {
+pub(super) fn app(world: &World, webhook: Webhook) -> Router {
     Router::new().route("/", world.inbox.webhook(webhook))
 }
 
-async fn status(app: &Router, request: Request<Body>) -> u16 {
+pub(super) async fn status(app: &Router, request: Request<Body>) -> u16 {
     app.clone().oneshot(request).await.unwrap().status().as_u16()
 }
 
-async fn stored(world: &World) -> Vec<String> {
+pub(super) async fn stored(world: &World) -> Vec<String> {
     let entries = world.entries().await;
     entries
         .iter()
@@ -347,7 +347,6 @@ async fn p16_a_service_is_unhealthy_while_its_webhooks_wait_in_an_inbox_without_
     assert_eq!(world.applied("").await, ["book evt_1"]);
 }
 
-/// A route without the option warns if it receives events of both modes.
 #[tokio::test]
 async fn p18_a_stripe_route_with_livemode_ignores_events_of_the_other_mode() {
     let world = World::new().await;
@@ -364,14 +363,6 @@ async fn p18_a_stripe_route_with_livemode_ignores_events_of_the_other_mode() {
     }
     assert_eq!(stored(&world).await, ["live-true book", "test-false book"]);
     assert!(Webhook::github(SECRET).unwrap().livemode(true).is_err());
-
-    let both = app(&world, stripe());
-    assert_eq!(status(&both, event("a", true)).await, 204);
-    let running = started(&world).await;
-    assert_eq!(findings(&running, "webhook-mode"), [""; 0]);
-    assert_eq!(status(&both, event("b", false)).await, 204);
-    until("the warning", async || findings(&running, "webhook-mode").len() == 1).await;
-    world.finish([running]).await;
 }
 
 #[idempotent(key = "id", consumer = "tenants", attempts = 5, retain = "forever")]

@@ -13,9 +13,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::internal::NewRow;
+use idem::internal::{NewRow, is_live, record_as_live};
 use idem::internal::compiled::entry;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::timeout;
 
 use crate::error::describe;
@@ -79,6 +79,8 @@ struct Endpoint<DB: Backend> {
     /// Lets one request at a time store a large batch or a large message, because the database's driver copies it.
     storing: Mutex<()>,
     traffic: Arc<Traffic>,
+    /// Set once the sender is known to have sent a live event.
+    is_live: OnceCell<()>,
 }
 
 impl<DB: Backend> Endpoint<DB> {
@@ -106,6 +108,7 @@ impl<DB: Backend> Endpoint<DB> {
         Self {
             bodies: BodyBudget::new(webhook.max_bytes),
             storing: Mutex::default(),
+            is_live: OnceCell::new(),
             inbox,
             webhook,
             traffic,
@@ -147,7 +150,7 @@ impl<DB: Backend> Endpoint<DB> {
         let acceptance = self.verify(&head, &upload.bytes).await?;
 
         // Drop a Stripe event of the unwanted mode, test or live. Answer with a success, so that it is not sent again.
-        if self.is_other_mode(&upload.bytes) {
+        if self.is_other_mode(&upload.bytes).await.map_err(unavailable)? {
             self.traffic.count(Outcome::OtherMode);
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
@@ -216,19 +219,23 @@ impl<DB: Backend> Endpoint<DB> {
         }
     }
 
-    /// Returns whether this is a Stripe event that `Webhook::livemode` filters out. If no filter is set, records the
-    /// event's mode, to warn once both modes were seen.
-    fn is_other_mode(&self, body: &[u8]) -> bool {
+    /// Returns whether this is a Stripe event of the mode that is not wanted. By default, that is a test event from a sender that
+    /// has sent a live one.
+    async fn is_other_mode(&self, body: &[u8]) -> Result<bool, String> {
         let Check::Signed(Sender::Stripe, _) = self.webhook.check else {
-            return false;
+            return Ok(false);
         };
+        let pool = self.inbox.pool();
+        let sender = self.webhook.sender_name().unwrap_or_default();
         match (senders::livemode(body), self.webhook.livemode) {
-            (Some(is_live), Some(wanted)) => is_live != wanted,
-            (Some(is_live), None) => {
-                self.traffic.note_mode(is_live);
-                false
+            (None, _) => Ok(false),
+            (Some(mode), Some(wanted)) => Ok(mode != wanted),
+            (Some(true), None) => {
+                let record = || bounded(record_as_live(pool, sender));
+                self.is_live.get_or_try_init(record).await?;
+                Ok(false)
             }
-            (None, _) => false,
+            (Some(false), None) => Ok(self.is_live.initialized() || bounded(is_live(pool, sender)).await?),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::log::{Limiter, announce, shown};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     Accepted,
-    /// The request is authentic, but `Webhook::livemode` filters it out.
+    /// The request is authentic, but its event has the wrong `livemode`.
     OtherMode,
     NoSignature,
     WrongSignature,
@@ -87,8 +87,6 @@ pub(crate) struct Traffic {
 #[derive(Default)]
 struct TrafficState {
     tallies: BTreeMap<Outcome, Tally>,
-    /// The `livemode` of the first event that had one.
-    first_mode: Option<bool>,
     findings: Vec<Finding>,
     /// Why a message could not be stored, and when that last happened. `None` once storing works again.
     failure: Option<(String, Instant)>,
@@ -221,23 +219,6 @@ impl Traffic {
 
     pub(crate) fn failure(&self) -> Option<String> {
         self.state.lock().failure.as_ref().map(|(error, _)| error.clone())
-    }
-
-    /// Records whether a Stripe event is live or a test, and warns once the route has seen both kinds.
-    pub(super) fn note_mode(&self, is_live: bool) {
-        let first_mode = *self.state.lock().first_mode.get_or_insert(is_live);
-        if first_mode != is_live {
-            let what = format!(
-                "the webhook `{}` has accepted both live events and test events, so a test payment may be booked as a \
-                 real one",
-                self.route()
-            );
-            self.warn(Finding::warning(
-                "webhook-mode",
-                what,
-                "call `livemode(true)` on the webhook",
-            ));
-        }
     }
 
     /// Logs a warning the first time that it occurs, and keeps it for a service's health check.

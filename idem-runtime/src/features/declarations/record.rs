@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::features::declarations::declaration::{Address, Declaration};
 use crate::registry::recorded::RecordedWindows;
 
-/// The consumer name under which the outbox's record is stored. That record holds only an owner. The name cannot
+/// The consumer name under which the outbox's record is stored. That record holds an owner, and the webhooks' senders. The name cannot
 /// collide, because no real consumer's name is empty.
 pub(crate) const OUTBOX: &str = "";
 
@@ -35,6 +35,12 @@ pub(crate) struct ConsumerRecord {
     /// Whether a worker contains the handler without routing to it, and so may call it from another one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_inside_worker: bool,
+    /// In the outbox's record, the senders whose webhooks each inbox gets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) senders: Vec<InboxSenders>,
+    /// In the outbox's record, the senders that have sent a live event.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) live_senders: BTreeSet<LiveSender>,
 }
 
 impl ConsumerRecord {
@@ -54,6 +60,24 @@ impl ConsumerRecord {
         let later = self.entries.iter().filter(is_later);
         later.map(|other| other.started_at).chain(entry.ended_at).min()
     }
+}
+
+/// The names of the senders whose webhooks one inbox gets. An unnamed one has the empty name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct InboxSenders {
+    pub(crate) namespace: String,
+    pub(super) inbox: String,
+    /// Those of the last program that has started with any.
+    pub(super) current: BTreeSet<String>,
+    pub(super) former: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LiveSender {
+    pub(crate) namespace: String,
+    pub(super) sender: String,
 }
 
 /// A pattern that no longer leads to a handler, although messages may have been waiting for it.
