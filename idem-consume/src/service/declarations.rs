@@ -135,14 +135,19 @@ fn sender_names<DB: Backend, S>(router: &Router<DB, S>, settings: &Settings<DB>)
     if router.consumer.inbox_pool.is_none() {
         return BTreeSet::new();
     }
-    if router.is_own {
+    if router.is_own && !router.routes.entries.is_empty() {
         return settings.sender_names.clone();
     }
     let webhooks = crate::inbox::webhook::traffic::Traffic::all(&settings.pool);
     let same_inbox = webhooks.iter().filter(|route| route.inbox == router.routes.name);
-    same_inbox
+    let mut names: BTreeSet<String> = same_inbox
         .map(|route| route.sender.clone().unwrap_or_default())
-        .collect()
+        .collect();
+    // `check_declarations` does not mount the service's own webhooks.
+    if router.is_own {
+        names.extend(settings.sender_names.iter().cloned());
+    }
+    names
 }
 
 #[cfg(not(feature = "webhooks"))]
@@ -181,11 +186,12 @@ fn routes_of<DB: Backend, S>(
         // A pattern that begins with a wildcard also matches webhook types such as `stripe:invoice.paid`, so record it
         // once more for each sender, as `stripe:#`. A sender's name is part of its messages' ids, so a later start has
         // to be able to see that it changed.
-        for pattern in function.patterns().filter(|pattern| pattern.starts_with(['*', '#', '>']))
+        for pattern in function
+            .patterns()
+            .filter(|pattern| pattern.starts_with(['*', '#', '>']))
         {
             let named = senders.iter().filter(|sender| !sender.is_empty());
-            own.patterns
-                .extend(named.map(|sender| format!("{sender}:{pattern}")));
+            own.patterns.extend(named.map(|sender| format!("{sender}:{pattern}")));
         }
         all.push((function.declared, own));
     }

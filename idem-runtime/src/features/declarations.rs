@@ -112,6 +112,7 @@ mod rules;
 pub(crate) mod start;
 mod survey;
 pub(crate) mod table;
+mod web_senders;
 
 pub use crate::features::declarations::record::{Change, Owner};
 pub use crate::features::declarations::refusal::{DeclareError, Refusal};

@@ -108,3 +108,21 @@ async fn p21_that_warning_is_silent_if_it_is_waived() {
     stop(waiving);
     assert_eq!(concerns(&world).len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_web_process_without_routes_that_names_an_unnamed_sender_is_refused_until_that_is_accepted() {
+    let mut world = World::in_short_form().await;
+    let _worker = world.start("#=first");
+    let _old = start_web(&mut world, "unnamed", "");
+    world.send("push", 0..1).await;
+    world.ends_with("first", 0..1).await;
+
+    let refusal = world.refusal("serve web");
+    assert!(refusal.contains("a sender under another name"), "{refusal}");
+    let _same = start_web(&mut world, "unnamed", "");
+
+    let change = refusal.split("idem accept ").nth(1).unwrap();
+    let change = change.split(['`', ' ']).next().unwrap();
+    world.actions().accept(&[change.to_owned()]).await.unwrap();
+    let _named = start_web(&mut world, "github", "");
+}

@@ -16,6 +16,7 @@ use crate::features::declarations::record::{EntryStatus, THE_PROGRAM};
 use crate::features::declarations::refusal::{Refusal, how_to_accept};
 use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
 use crate::features::declarations::table::Snapshot;
+use crate::features::declarations::web_senders::{self, Rename};
 use crate::message::tombstone::time_of;
 use crate::registry::calls;
 use crate::util::finding::{Finding, Report, Severity};
@@ -91,6 +92,9 @@ pub(super) fn plan(
     let mut declared = declarations(program, &next, &mut decisions.findings);
     history::name_tenant(program, &mut next);
     history::undo_formatting(&mut declared, &next);
+    for rename in web_senders::record(program, facts, &mut next) {
+        decisions.decide_rename(rename, program, stored);
+    }
     let comparison = Comparison::new(program, &declared, &next, facts);
     let mut hazards = keys::hazards(&comparison);
     hazards.extend(ids::hazards(&comparison));
@@ -268,6 +272,17 @@ impl Decisions {
             self.findings.push(prefix.error());
         } else {
             self.findings.push(prefix.warning());
+        }
+    }
+
+    /// Refuses the start unless the change is accepted.
+    fn decide_rename(&mut self, rename: Rename, program: &Program, stored: &Snapshot) {
+        if program.accepted.contains(&rename.change) || stored.is_accepted(&rename.change) {
+            self.accepted.insert(rename.change, rename.description);
+        } else {
+            self.has_lasting_refusal = true;
+            self.findings.push(rename.error());
+            self.refused.insert(rename.change, rename.description);
         }
     }
 

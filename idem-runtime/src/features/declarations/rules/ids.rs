@@ -14,7 +14,7 @@ const SWITCH_LATER: &str = "keep the earlier settings, and change the ids with `
 
 const KEEP_THE_ENVELOPE: &str = "restore the old envelope; or accept the change if each key still has the same value";
 
-const KEEP_THE_SENDER: &str = "give the webhook its earlier name, or `unnamed()` if it had none. Only accept the \
+pub(crate) const KEEP_THE_SENDER: &str = "give the webhook its earlier name, or `unnamed()` if it had none. Only accept the \
     change if this is a new sender, or once the sender can no longer repeat an earlier message";
 
 /// Finds the unsafe changes (hazards) after which a handler would get another id for the same message, and so would not
