@@ -36,6 +36,7 @@ mod postgres {
     mod routers;
     mod routes;
     mod searches;
+    mod senders;
     mod settings;
     mod short_form;
     mod slow_handlers;
@@ -68,6 +69,7 @@ mod mysql {
     mod routers;
     mod routes;
     mod searches;
+    mod senders;
     mod settings;
     mod short_form;
     mod slow_handlers;
@@ -98,6 +100,7 @@ mod sqlite {
     mod resends;
     mod routers;
     mod routes;
+    mod senders;
     mod settings;
     mod short_form;
     mod unmarked;

@@ -13,8 +13,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::internal::{NewRow, is_live, record_as_live};
 use idem::internal::compiled::entry;
+use idem::internal::{NewRow, is_live, record_as_live};
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::timeout;
 
@@ -170,6 +170,9 @@ impl<DB: Backend> Endpoint<DB> {
                 ),
             };
             let row = row.map_err(|why| Refusal::new(Outcome::Malformed, locate(why)))?;
+            if let Some(pointer) = self.webhook.key {
+                self.traffic.note_key(pointer, row.lane().is_some());
+            }
             rows.push(row);
         }
         self.check_size(&rows).await?;

@@ -16,6 +16,8 @@ use sqlx::Pool;
 use crate::health::finding::Finding;
 use crate::log::{Limiter, announce, shown};
 
+const KEY: &str = "webhook-key";
+
 /// How a request has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
@@ -87,6 +89,9 @@ pub(crate) struct Traffic {
 #[derive(Default)]
 struct TrafficState {
     tallies: BTreeMap<Outcome, Tally>,
+    /// How many messages have lacked the field that `Webhook::key` names.
+    without_key: u64,
+    has_seen_key: bool,
     findings: Vec<Finding>,
     /// Why a message could not be stored, and when that last happened. `None` once storing works again.
     failure: Option<(String, Instant)>,
@@ -219,6 +224,30 @@ impl Traffic {
 
     pub(crate) fn failure(&self) -> Option<String> {
         self.state.lock().failure.as_ref().map(|(error, _)| error.clone())
+    }
+
+    /// Counts a message of a webhook that has a `key`, and warns if none of the first ones has that field.
+    pub(super) fn note_key(&self, pointer: &str, is_found: bool) {
+        const SAMPLE: u64 = 20;
+        let mut state = self.state.lock();
+        state.has_seen_key |= is_found;
+        state.without_key += u64::from(!is_found);
+        if state.has_seen_key || state.without_key != SAMPLE {
+            return;
+        }
+        drop(state);
+        let what = format!(
+            "none of the first {SAMPLE} messages of the webhook `{}` has a string or an integer at `{pointer}`, so they run in any order",
+            self.label
+        );
+        self.warn(Finding::warning(KEY, what, "correct the pointer in `Webhook::key`"));
+    }
+
+    /// Returns that warning for as long as no message has had a key.
+    pub(crate) fn missing_key(&self) -> Option<Finding> {
+        let state = self.state.lock();
+        let finding = state.findings.iter().find(|finding| finding.check == KEY);
+        finding.filter(|_| !state.has_seen_key).cloned()
     }
 
     /// Logs a warning the first time that it occurs, and keeps it for a service's health check.
