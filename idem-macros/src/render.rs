@@ -15,6 +15,7 @@ use crate::{normal_form, types};
 mod body;
 mod effects;
 mod ending;
+mod instrument;
 mod lifetimes;
 mod message;
 mod parameters;
@@ -51,6 +52,9 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         // function.
         let mut attribute = attribute.clone();
         attribute.style = AttrStyle::Outer;
+        if !args.has("pool") {
+            instrument::skip(&mut attribute, &signature::source_name(transaction));
+        }
         attribute
     });
     let unit = Type::Verbatim(quote!(()));

@@ -27,6 +27,37 @@ pub(crate) async fn below(tx: &mut PgConnection, event: &Event) -> Result<(), sq
     Ok(())
 }
 
+/// The transaction is skipped without being named.
+#[idempotent(key = "id", consumer = "with-err")]
+#[instrument(err)]
+pub async fn with_err(tx: &mut PgConnection, id: u32) -> Result<(), sqlx::Error> {
+    let _ = tx;
+    Ok(())
+}
+
+/// Also beside other parameters that are.
+#[idempotent(key = "event.id", consumer = "with-skip")]
+#[tracing::instrument(skip(event), level = "debug")]
+pub async fn with_skip(tx: &mut PgConnection, event: &Event) -> Result<(), sqlx::Error> {
+    let _ = (tx, event);
+    Ok(())
+}
+
+/// And without any arguments.
+#[idempotent(key = "id", consumer = "bare")]
+#[instrument]
+pub async fn bare(_: &mut PgConnection, id: u32) -> Result<(), sqlx::Error> {
+    Ok(())
+}
+
+/// It may be named, too.
+#[idempotent(key = "id", consumer = "named")]
+#[instrument(skip(tx))]
+pub async fn named(tx: &mut PgConnection, id: u32) -> Result<(), sqlx::Error> {
+    let _ = tx;
+    Ok(())
+}
+
 #[cfg(false)]
 #[idempotent(key = "event.id", consumer = "absent")]
 async fn absent(tx: &mut PgConnection, event: &Missing) -> Result<(), sqlx::Error> {}
