@@ -40,26 +40,19 @@ pub(crate) fn for_log(error: &(dyn StdError + 'static)) -> Option<&'static str> 
     if matches!(pool::source(error), Some(sqlx::Error::PoolTimedOut)) {
         return Some(POOL);
     }
-    for_permanent(error)
+    for_letter(error, &links(error).map(ToString::to_string).collect::<String>())
 }
 
-/// Returns the advice for an error that makes its message fail for good.
-fn for_permanent(error: &(dyn StdError + 'static)) -> Option<&'static str> {
+/// Returns the advice for an error with this `text`, if there is evidence that it applies. A handler's own verdict,
+/// such as "no such account", has no cause either, and needs none.
+pub(crate) fn for_letter(error: &(dyn StdError + 'static), text: &str) -> Option<&'static str> {
     if sets_level(error) {
         Some(LEVEL)
-    } else if has_no_known_cause(error) {
+    } else if has_no_known_cause(error) && SQLX_TEXTS.iter().any(|words| text.contains(words)) {
         Some(NO_CAUSE)
     } else {
         None
     }
-}
-
-/// Returns the advice to store with the error's `text`, if there is evidence that it applies. A handler's own verdict,
-/// such as "no such account", has no cause either, and its dead letter keeps exactly that text.
-pub(crate) fn for_letter(error: &(dyn StdError + 'static), text: &str) -> Option<&'static str> {
-    let advice = for_permanent(error)?;
-    let is_evident = advice == LEVEL || SQLX_TEXTS.iter().any(|words| text.contains(words));
-    if is_evident { Some(advice) } else { None }
 }
 
 /// Whether the database has refused a SET TRANSACTION. Its SQLSTATE, `active_sql_transaction`, is the same for other

@@ -14,8 +14,10 @@ use crate::error::{Error, mark, pool, unanswered};
 use crate::util::codes;
 use crate::util::codes::{ErrorClass, Stale};
 
-/// Whether the same message may succeed when it is delivered again. Accepts any error: your own, one from `anyhow`, a
-/// box. The first of the following that is found anywhere in the chain of sources decides:
+/// Whether the same message may succeed when it is delivered again. Pass `&error` for your own type, and `&*error` for an
+/// `anyhow::Error` or a box.
+///
+/// The first of the following that is found anywhere in the chain of sources decides:
 ///
 /// 1. an [`Error`] of the library, which knows what became of the delivery, and is never overridden by a mark around
 ///    it;

@@ -62,11 +62,11 @@ async fn scenario_a_conflict_is_kept_then_turned_into_text_then_hidden() {
 }
 
 #[test]
-fn the_log_says_how_to_keep_the_cause_only_of_errors_that_have_none() {
+fn the_log_says_how_to_keep_the_cause_only_of_errors_that_have_a_databases_text_instead() {
     let log = stderr_of("scenario_a_conflict_is_kept_then_turned_into_text_then_hidden", true);
     let failures = log.lines().filter(|line| line.contains("delivery failed"));
     let has_advice: Vec<bool> = failures.map(|line| line.contains("idem sees no cause")).collect();
-    assert_eq!(has_advice, [false, true, true], "{log}");
+    assert_eq!(has_advice, [false, true, false], "{log}");
 }
 
 #[idempotent(key = "(tenant, id)", consumer = "batched", each = "id in ids")]
