@@ -33,6 +33,23 @@ async fn answer(pool: &PgPool, message: &mut Message) -> anyhow::Result<()> {
     }
 }
 
+#[idempotent(key = "id", consumer = "receipts")]
+#[tracing::instrument(err)]
+async fn add_receipt(tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
+    sqlx::query("INSERT INTO receipts (id) VALUES ($1)").bind(id).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_instrumented_handler_skips_a_duplicate() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    sqlx::query("CREATE TABLE receipts (id text)").execute(&db.pool).await?;
+    assert!(add_receipt(&db.pool, "1").await?.is_processed());
+    assert!(add_receipt(&db.pool, "1").await?.is_duplicate());
+    Ok(())
+}
+
 /// Stands in for the message type of a broker's client.
 struct Message { payload: Vec<u8>, answers: Vec<&'static str> }
 

@@ -3,6 +3,49 @@
 use idem::idempotent;
 use sqlx::PgConnection;
 
+trait Entry: Sync {
+    const KIND: &str;
+
+    fn id(&self) -> i64;
+}
+
+#[idempotent(key = "(T::KIND, entry.id())", consumer = "entries")]
+async fn store<T: Entry>(tx: &mut PgConnection, entry: &T) -> sqlx::Result<()> {
+    let insert = sqlx::query("INSERT INTO entries VALUES ($1, $2)");
+    insert.bind(T::KIND).bind(entry.id()).execute(tx).await?;
+    Ok(())
+}
+
+struct Payment(i64);
+struct Refund(i64);
+
+impl Entry for Payment {
+    const KIND: &str = "payment";
+
+    fn id(&self) -> i64 {
+        self.0
+    }
+}
+
+impl Entry for Refund {
+    const KIND: &str = "refund";
+
+    fn id(&self) -> i64 {
+        self.0
+    }
+}
+
+#[tokio::test]
+async fn a_payment_and_a_refund_with_one_id_are_two_messages() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    sqlx::query("CREATE TABLE entries (kind text, id bigint)").execute(&db.pool).await?;
+    assert!(store(&db.pool, &Payment(1)).await?.is_processed());
+    assert!(store(&db.pool, &Refund(1)).await?.is_processed());
+    assert!(store(&db.pool, &Refund(1)).await?.is_duplicate());
+    Ok(())
+}
+
 struct Bonus {
     id: String,
     account: i64,

@@ -14,7 +14,7 @@ fn service(pool: &sqlx::PgPool, secret: &str) -> anyhow::Result<Service<Postgres
         .serve("0.0.0.0:8080", ()))
 }
 
-#[idempotent(key = "id", consumer = "stripe-mirror", attempts = 10)]
+#[idempotent(key = "id", consumer = "stripe-mirror")]
 async fn mirror(tx: &mut Tx<Postgres>, id: MessageId, Json(event): Json<serde_json::Value>) -> anyhow::Result<()> {
     sqlx::query("SELECT store_stripe_object($1::jsonb)").bind(event.to_string()).execute(tx).await?;
     Ok(())
