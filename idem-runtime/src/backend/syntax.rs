@@ -100,7 +100,17 @@ pub(crate) struct ByKey {
     /// The same, for the rows with any value in that column.
     pub(crate) rows: fn(table: &str, condition: &str, column: &str) -> String,
     /// Returns a statement that updates such rows. `changes` has to name the table of each column that it reads.
-    pub(crate) update: fn(table: &crate::backend::tables::SideTable, changes: &str, condition: &str) -> String,
+    pub(crate) update: fn(table: &KeyedTable, changes: &str, condition: &str) -> String,
+}
+
+/// What [`ByKey::update`] has to know about a table.
+#[cfg(feature = "effects")]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "the other databases only need the name"))]
+pub(crate) struct KeyedTable {
+    pub(crate) name: &'static str,
+    pub(crate) key: &'static str,
+    /// The columns that an INSERT has to fill.
+    pub(crate) required: Vec<&'static str>,
 }
 
 #[cfg(feature = "effects")]

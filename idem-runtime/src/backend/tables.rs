@@ -278,7 +278,7 @@ pub struct SideTable {
     pub name: &'static str,
     /// Each column's name, type and constraints.
     columns: &'static [(&'static str, Type, &'static str)],
-    pub(crate) key: &'static str,
+    key: &'static str,
     /// Each index's name, without the table's prefix, and its columns.
     indexes: &'static [(&'static str, &'static str)],
 }
@@ -311,11 +311,14 @@ impl SideTable {
         self.columns.iter().map(define).collect()
     }
 
-    /// Returns the names of the columns that an INSERT has to fill.
-    #[cfg(all(feature = "postgres", feature = "effects"))]
-    pub(crate) fn required_columns(&self) -> Vec<&'static str> {
+    #[cfg(feature = "effects")]
+    pub(crate) fn keyed(&self) -> crate::backend::syntax::KeyedTable {
         let required = self.columns.iter().filter(|(_, _, constraint)| *constraint == REQUIRED);
-        required.map(|(name, ..)| *name).collect()
+        crate::backend::syntax::KeyedTable {
+            name: self.name,
+            key: self.key,
+            required: required.map(|(name, ..)| *name).collect(),
+        }
     }
 
     /// The statements that create the table and its indexes.

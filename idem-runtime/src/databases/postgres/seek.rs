@@ -5,7 +5,7 @@
 //! series. The series has one row, but the planner cannot see that, and assumes a thousand. Any other plan would have to sort them.
 
 #[cfg(feature = "effects")]
-use crate::backend::tables::SideTable;
+use crate::backend::syntax::KeyedTable;
 
 const SERIES: &str = "pg_catalog.generate_series(1, (SELECT 1))";
 
@@ -29,9 +29,9 @@ pub(super) fn rows(table: &str, condition: &str, column: &str) -> String {
 ///
 /// An UPDATE cannot ask for an order, so this locks the rows and inserts them again, which always conflicts.
 #[cfg(feature = "effects")]
-pub(super) fn update(table: &SideTable, changes: &str, condition: &str) -> String {
-    let SideTable { name, key, .. } = table;
-    let columns = table.required_columns().join(", ");
+pub(super) fn update(table: &KeyedTable, changes: &str, condition: &str) -> String {
+    let KeyedTable { name, key, required } = table;
+    let columns = required.join(", ");
     let rows = rows(name, condition, key.rsplit(", ").next().unwrap_or(key));
     format!(
         "INSERT INTO {name} ({columns}) SELECT {columns} FROM {rows} FOR UPDATE ON CONFLICT ({key}) DO UPDATE SET {changes}"

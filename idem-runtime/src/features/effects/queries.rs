@@ -366,7 +366,7 @@ impl Statements {
             is_not_undone(),
         );
         let changes = finished(self.sql, &mut values, result);
-        values.fixed_statement((self.sql.by_key.update)(&EFFECTS, &changes, &condition))
+        values.fixed_statement((self.sql.by_key.update)(&EFFECTS.keyed(), &changes, &condition))
     }
 }
 
