@@ -105,7 +105,7 @@ pub(crate) struct ByKey {
 
 /// What [`ByKey::update`] has to know about a table.
 #[cfg(feature = "effects")]
-#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "the other databases only need the name"))]
+#[allow(dead_code, reason = "a program may only have databases that need just the name")]
 pub(crate) struct KeyedTable {
     pub(crate) name: &'static str,
     pub(crate) key: &'static str,

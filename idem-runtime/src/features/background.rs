@@ -2,6 +2,8 @@
 //! process work at a time.
 
 pub(crate) mod lease;
+#[cfg(feature = "declarations")]
+pub(crate) mod owner_watch;
 pub(crate) mod poll;
 pub(crate) mod schedule;
 pub(crate) mod supervisor;

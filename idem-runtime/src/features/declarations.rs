@@ -102,7 +102,7 @@ mod history;
 #[cfg(feature = "effects")]
 pub(crate) mod live_senders;
 pub(crate) mod lost_routes;
-pub(crate) mod owner_check;
+mod owner_check;
 mod plan;
 mod prefixes;
 pub(crate) mod program;

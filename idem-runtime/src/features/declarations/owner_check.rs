@@ -2,16 +2,15 @@
 //! under staging. Such a restore breaks the leases of the relay and the replayer, so they check each time they have taken one.
 //! An inbox has no lease that would break, so it looks for its own namespace's record along with each message that it leases.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::shared_by_pool;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::features::background::lease::LeaseCheck;
+use crate::features::background::owner_watch::OwnerWatch;
 use crate::features::declarations::facts::Facts;
 use crate::features::declarations::program::Program;
 use crate::features::declarations::refusal::{DeclareError, Refusal};
@@ -20,29 +19,9 @@ use crate::features::declarations::table::Snapshot;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::finding::{Report, Severity};
 
-/// Lets the inboxes on a service's pool notice another namespace, for as long as it is not dropped.
-pub struct OwnerWatch {
-    /// An SQL expression that is 0 if the record of one of the service's handlers does not mention its namespace.
-    pub(crate) is_recorded: String,
-    pub(crate) check: LeaseCheck,
-}
-
-#[derive(Default)]
-struct Watches(Mutex<Vec<Weak<OwnerWatch>>>);
-
-impl OwnerWatch {
-    #[cfg(feature = "outbox")]
-    pub(crate) fn of_pool<DB: Backend>(pool: &Pool<DB>) -> Option<Arc<Self>> {
-        shared_by_pool(pool, Watches::default)
-            .0
-            .lock()
-            .iter()
-            .find_map(Weak::upgrade)
-    }
-}
-
 impl Program {
     /// Makes the pool's inboxes run `check` when there is reason to. The program must have been recorded.
+    #[must_use]
     pub fn watch_owner<DB: Backend>(&self, pool: &Pool<DB>, check: LeaseCheck) -> Option<Arc<OwnerWatch>> {
         let sql = DB::SYNTAX;
         let is_recorded = format!(
@@ -53,12 +32,7 @@ impl Program {
                 serde_json::Value::from(self.namespace.as_str())
             ))
         );
-        let watch = Arc::new(OwnerWatch { is_recorded, check });
-        let watches = shared_by_pool(pool, Watches::default);
-        let mut watches = watches.0.lock();
-        watches.retain(|watch| watch.strong_count() > 0);
-        watches.push(Arc::downgrade(&watch));
-        Some(watch)
+        Some(OwnerWatch { is_recorded, check }.start(pool))
     }
 
     /// Returns a check that fails where a start would be refused for another namespace's sake. It then calls `refuse` with the
