@@ -56,7 +56,7 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
 
 #[super::only_on(postgres)]
 #[tokio::test]
-async fn storing_a_message_gives_up_while_the_table_is_locked() {
+async fn storing_a_message_waits_while_the_table_is_locked() {
     let world = World::with_connections(2).await;
     let queue = Queue::new(&world.pool, "billing");
     let put = async |id| {
@@ -71,11 +71,20 @@ async fn storing_a_message_gives_up_while_the_table_is_locked() {
         .execute(&mut locker)
         .await
         .unwrap();
-    put("locked").await.unwrap_err();
-
-    // The write that was given up does not commit later.
-    sqlx::Connection::close(locker).await.unwrap();
+    let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted AND relation = 'idem_inbox'::regclass";
+    let unlock = async {
+        while sqlx::query_scalar::<_, i64>(waiting)
+            .fetch_one(&mut locker)
+            .await
+            .unwrap()
+            == 0
+        {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        sqlx::Connection::close(locker).await.unwrap();
+    };
+    tokio::join!(put("locked"), unlock).0.unwrap();
     put("after").await.unwrap();
     let ids: Vec<String> = world.entries().await.into_iter().map(|entry| entry.id).collect();
-    assert_eq!(ids, ["before", "after"]);
+    assert_eq!(ids, ["before", "locked", "after"]);
 }
