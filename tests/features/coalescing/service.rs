@@ -65,6 +65,7 @@ async fn work_off(pool: &PgPool, kind: &str, count: usize, workers: Option<u32>)
     }
     let consumer = Consumer::new("queue", broker.clone(), Id::Producer);
     let service = Service::new(pool, "coalescing").waive("durability").waive("tenants");
+    let service = service.waive("wait-in-inbox");
     let mut service = service.consume(consumer.on("grouped", grouped).on("single", single));
     if let Some(workers) = workers {
         service = service.workers(workers);

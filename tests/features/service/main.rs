@@ -196,13 +196,15 @@ impl Test {
         Consumer::new("orders", self.broker.clone(), id).policy(&policy.attempts(3).without_breaker())
     }
 
-    /// The tests share a process, so each store has its own tenant.
+    /// The tests share a process, so each store has its own tenant. Failed messages wait at the broker, since the suite `inbox` has
+    /// the other case.
     fn service(&self, routes: Routes) -> Service<Postgres, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = service.state(self.script.clone()).consume(routes);
         service
             .waive("durability")
             .waive("in-memory")
+            .waive("wait-in-inbox")
             .replay_every(Duration::from_millis(20))
     }
 
