@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use crate::health::finding::Finding;
 use crate::message::Message;
 use crate::message::reader::Reader;
+use crate::service::debezium;
 
 /// The name of the check, for `waive`.
 pub(super) const CHECK: &str = "duplicates";
@@ -58,7 +59,7 @@ impl DuplicateWatch {
         let event = if has_run {
             None
         } else {
-            hash_cloud_event(reader, message)
+            hash_cloud_event(self.handler, reader, message)
         };
         let mut tally = self.tally.lock();
         tally.count(whole, has_run);
@@ -110,8 +111,13 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 /// Returns the hashes of a CloudEvent's id and data. Its other attributes, such as its time, may differ in a resend.
-fn hash_cloud_event<DB: Backend>(reader: &Reader, message: &Message<DB>) -> Option<(u64, u64)> {
+fn hash_cloud_event<DB: Backend>(handler: &Declared, reader: &Reader, message: &Message<DB>) -> Option<(u64, u64)> {
     let event = message.open(reader).ok()?.filter(|opened| opened.is_cloud_event)?;
+
+    // Such events are told apart by their data, so a skipped one is a true duplicate.
+    if handler.is_keyed_by_message_id() && debezium::is_position(message.id(), &event) {
+        return None;
+    }
     Some((hash(event.id.as_ref().ok()?), hash(event.payload(message.payload()))))
 }
 

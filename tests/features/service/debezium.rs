@@ -1,5 +1,6 @@
 //! Debezium's CloudEvents, whose id is a position in the database's log. All rows of a snapshot have the same.
 
+use idem_consume::inbox::Waiting;
 use idem_consume::service::{Envelope, Json};
 use serde_json::{Value, json};
 
@@ -38,9 +39,12 @@ fn send_snapshot(test: &Test, source: &str, rows: std::ops::Range<u32>) {
     }
 }
 
-fn routes(test: &Test) -> Routes {
-    let routes = test.consumer_by(Id::Envelope).on("#", copy_row);
-    routes.envelope(Envelope::CloudEvents)
+fn routes(test: &Test, has_inbox: bool) -> Routes {
+    let mut consumer = test.consumer_by(Id::Envelope);
+    if has_inbox {
+        consumer = consumer.wait_in_inbox(Waiting::new());
+    }
+    consumer.on("#", copy_row).envelope(Envelope::CloudEvents)
 }
 
 #[tokio::test]
@@ -48,34 +52,34 @@ async fn p18_each_row_of_a_snapshot_takes_effect_once() {
     let test = Test::new().await;
     for _ in 0..2 {
         send_snapshot(&test, "/debezium/postgresql/shop", 0..6);
-        let findings = test.settle(routes(&test).on("#", copy_rows)).await;
+        let findings = test.settle(routes(&test, true).on("#", copy_rows)).await;
         assert!(!findings.contains("[duplicates]"), "{findings}");
     }
     let expected = ["batch", "row"].map(|kind| (0..6).map(move |row| format!("{kind} {row}")));
     assert_eq!(
         test.sorted_effects().await,
-        Vec::from_iter(expected.into_iter().flatten())
+        expected.into_iter().flatten().collect::<Vec<_>>()
     );
     assert_eq!(test.letters().await, [""; 0]);
 }
 
 #[tokio::test]
 async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_has_claimed_the_id() {
-    for failing in ["row 0", "row 1"] {
+    for (failing, has_inbox) in [("row 0", true), ("row 1", true), ("row 0", false), ("row 1", false)] {
         let test = Test::new().await;
         test.script.fail(failing, Fault::Permanent);
         for row in 0..3 {
             send_snapshot(&test, "/debezium/postgresql/shop", row..row + 1);
-            test.settle(routes(&test)).await;
+            test.settle(routes(&test, has_inbox)).await;
         }
         assert_eq!(test.letters().await.len(), 1, "{failing}");
 
         test.script.mend(failing);
         test.replay_all().await;
-        test.settle(routes(&test)).await;
+        test.settle(routes(&test, has_inbox)).await;
         assert_eq!(test.sorted_effects().await, ["row 0", "row 1", "row 2"]);
         send_snapshot(&test, "/debezium/postgresql/shop", 0..3);
-        test.settle(routes(&test)).await;
+        test.settle(routes(&test, has_inbox)).await;
         assert_eq!(test.effects().await.len(), 3, "{failing}");
         assert_eq!(test.letters().await, [""; 0]);
     }
@@ -85,13 +89,13 @@ async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_has_claimed_th
 async fn p17_a_claim_without_a_fingerprint_stays_a_duplicate_and_so_does_another_producers_id() {
     let test = Test::new().await;
     send_snapshot(&test, "/debezium/postgresql/shop", 0..1);
-    test.settle(routes(&test)).await;
+    test.settle(routes(&test, true)).await;
     let as_in_older_releases = sqlx::raw_sql("UPDATE processed_messages SET fingerprint = NULL");
     as_in_older_releases.execute(&test.pool).await.unwrap();
     send_snapshot(&test, "/debezium/postgresql/shop", 0..3);
     send_snapshot(&test, "/shop", 7..8);
-    test.settle(routes(&test)).await;
+    test.settle(routes(&test, true)).await;
     send_snapshot(&test, "/shop", 8..9);
-    test.settle(routes(&test)).await;
+    test.settle(routes(&test, true)).await;
     assert_eq!(test.sorted_effects().await, ["row 0", "row 7"]);
 }
