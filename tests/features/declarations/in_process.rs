@@ -221,6 +221,14 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     };
     walk.expect(&start(&web_process("task")).await, "have different routes");
     assert_eq!(start(&web_process("job")).await, []);
+    let without_routes = |sender: &str| idem::internal::Program {
+        consumes: false,
+        senders: [("jobs".to_owned(), [sender.to_owned()].into())].into(),
+        ..service(&[])
+    };
+    assert_eq!(start(&without_routes("")).await, []);
+    walk.expect(&start(&without_routes("stripe")).await, "a sender under another name");
+    assert_eq!(start(&without_routes("")).await, []);
 
     let plan = actions.plan_adoption("copy", Some("production")).await.unwrap();
     actions.apply_adoption(&plan).await.unwrap();

@@ -45,8 +45,10 @@ pub(super) fn record(program: &Program, facts: &Facts, next: &mut Snapshot) -> V
             renames.push(Rename {
                 change: change_name(inbox, ["senders"].into_iter().chain(own.iter().map(String::as_str))),
                 description: format!(
-                    "the inbox `{inbox}` has a sender under another name, so a message that is delivered again could get \
-                     another key, and take effect twice"
+                    "the inbox `{inbox}` gets webhooks from {} and no longer from {}. If that is a sender under another name, a message \
+                     that is delivered again could get another key, and take effect twice",
+                    list(&arrived),
+                    list(&gone)
                 ),
             });
         }
@@ -54,6 +56,14 @@ pub(super) fn record(program: &Program, facts: &Facts, next: &mut Snapshot) -> V
         known.current.clone_from(own);
     }
     renames
+}
+
+fn list(senders: &BTreeSet<String>) -> String {
+    let describe = |name: &String| match name.as_str() {
+        "" => "an unnamed sender".to_owned(),
+        name => format!("`{name}`"),
+    };
+    senders.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the record of an inbox's senders, and adds it first if it is new.
