@@ -16,7 +16,7 @@ use sqlx::Pool;
 use crate::health::finding::Finding;
 use crate::log::{Limiter, announce, shown};
 
-const KEY: &str = "webhook-key";
+pub(crate) const KEY: &str = "webhook-key";
 
 /// How a request has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -240,7 +240,11 @@ impl Traffic {
             "none of the first {SAMPLE} messages of the webhook `{}` has a string or an integer at `{pointer}`, so they run in any order",
             self.label
         );
-        self.warn(Finding::warning(KEY, what, "correct the pointer in `Webhook::key`"));
+        self.warn(Finding::warning(
+            KEY,
+            what,
+            "correct the pointer in `Webhook::key`. If these messages have no key, call `waive(\"webhook-key\")`",
+        ));
     }
 
     /// Returns that warning for as long as no message has had a key.
