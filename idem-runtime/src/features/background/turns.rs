@@ -26,6 +26,15 @@ pub enum Reading {
     InTurns = 3,
 }
 
+/// What the database says about a queue.
+#[derive(Debug, Clone, Copy)]
+pub struct QueueRecord {
+    /// How it is read.
+    pub reading: Reading,
+    /// How long ago a process last recorded that it is the reader.
+    pub silence: Duration,
+}
+
 /// The lease for subscribing to one queue, and the record of how it is read. Both are rows of `idem_leases`.
 #[derive(Debug)]
 pub struct Turns<DB: Backend> {
@@ -47,30 +56,37 @@ impl<DB: Backend> Turns<DB> {
     }
 
     /// Returns `None` if no process has recorded anything.
-    pub async fn reading(&self) -> Result<Option<Reading>, Error> {
+    pub async fn read(&self) -> Result<Option<QueueRecord>, Error> {
+        let sql = DB::SYNTAX;
+        let name = sql.text(&self.record);
         let select = format!(
-            "SELECT token FROM idem_leases WHERE name = {}",
-            DB::SYNTAX.text(&self.record)
+            "SELECT token, {} - ends_at FROM idem_leases WHERE name = {name}",
+            sql.now
         );
         let mut found = autonomous::run_on_or(&self.pool, &select, Error::at_letters).await?;
         let Some(row) = found.rows.pop() else {
             return Ok(None);
         };
-        Ok(Some(match row.number(0).map_err(Error::at_letters)? {
+        let reading = match row.number(0).map_err(Error::at_letters)? {
             1 => Reading::Undecided,
             2 => Reading::Together,
             _ => Reading::InTurns,
-        }))
+        };
+        let millis = row.number(1).map_err(Error::at_letters)?;
+        let silence = Duration::from_millis(millis.try_into().unwrap_or(0));
+        Ok(Some(QueueRecord { reading, silence }))
     }
 
-    /// Records this, unless a later stage is recorded already.
+    /// Records that this process has been reading until now, and in this way, unless a later stage is recorded already.
     pub async fn record(&self, reading: Reading) -> Result<(), Error> {
+        let sql = DB::SYNTAX;
         let number = reading as i64;
+        let now = sql.now;
         let upsert = format!(
-            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({}, 0, {number}, 0) {} \
+            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({}, 0, {number}, {now}) {} ends_at = {now}, \
              token = CASE WHEN idem_leases.token < {number} THEN {number} ELSE idem_leases.token END",
-            DB::SYNTAX.text(&self.record),
-            (DB::SYNTAX.or_update)("name"),
+            sql.text(&self.record),
+            (sql.or_update)("name"),
         );
         autonomous::run_on_or(&self.pool, &upsert, Error::at_letters).await?;
         Ok(())

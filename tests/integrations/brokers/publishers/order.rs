@@ -32,6 +32,8 @@ struct Replicas {
     is_single: bool,
     /// The URL of RabbitMQ, if it is not the world's.
     url: Option<String>,
+    /// Whether they reach the database through the world's line.
+    uses_line: bool,
     stop: CancellationToken,
     monitors: Vec<Monitor>,
     tasks: Vec<JoinHandle<Result<(), idem_consume::Error>>>,
@@ -43,7 +45,12 @@ impl Replicas {
         let mut setup = world.setup.clone();
         setup.broker = self.url.clone().unwrap_or(setup.broker);
         for _ in 0..replicas {
-            let service = Service::new(&world.database.pool(40).await, "consumers");
+            let url = if self.uses_line {
+                &setup.database
+            } else {
+                &world.database.url
+            };
+            let service = Service::new(&world.database.options(40).connect(url).await.unwrap(), "consumers");
             let service = match setup.kind {
                 Kind::Rabbit if self.is_single => service.broker(setup.queue().single_active_consumer(), Id::Event),
                 Kind::Rabbit => service.broker(setup.queue(), Id::Event),
@@ -173,6 +180,45 @@ async fn p14_all_replicas_read_a_rabbitmq_queue_whose_events_have_no_key() {
     until("three consumers", async || world.rabbit().count("").await.1 == 3).await;
     replicas.stop().await;
     assert_eq!(world.effects().await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_a_replica_without_its_database_gives_way_on_rabbitmq() {
+    let world = World::new(Kind::Rabbit).await;
+    idem::Outbox::new(&world.pool).migrate().await.unwrap();
+    let mut holder = Replicas {
+        uses_line: true,
+        ..Replicas::default()
+    };
+    holder.add(&world, 1).await;
+    consume(&world, 0..KEYS).await;
+    let mut other = Replicas::default();
+    other.add(&world, 1).await;
+
+    world.to_database.down();
+    consume(&world, KEYS..EVENTS).await;
+    assert_in_order(&world).await;
+    other.stop().await;
+    holder.tasks.iter().for_each(JoinHandle::abort);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_a_replica_does_not_wait_for_ever_for_a_consumer_that_takes_no_turns() {
+    let world = World::new(Kind::Rabbit).await;
+    idem::Outbox::new(&world.pool).migrate().await.unwrap();
+    let mut first = Replicas::default();
+    first.add(&world, 1).await;
+    consume(&world, 0..1).await;
+    first.stop().await;
+
+    let _stranger = world.worker().await;
+    let mut second = Replicas::default();
+    second.add(&world, 1).await;
+    assert_eq!(world.rabbit().count("").await.1, 1);
+    let minutes_pass = sqlx::query("UPDATE idem_leases SET ends_at = ends_at - 180000");
+    minutes_pass.execute(&world.pool).await.unwrap();
+    until("both consumers", async || world.rabbit().count("").await.1 == 2).await;
+    second.stop().await;
 }
 
 /// The broker takes a frozen replica's messages back once it has missed its heartbeats.
