@@ -212,7 +212,9 @@ async fn p18_the_open_routes_leave_out_a_handlers_error() {
     let test = Test::new().await;
     test.script.fail("bill a", Fault::Outage);
     test.send("paid", "a", "");
-    let running = Running::start(test.service(test.consumer().on("#", bill)).admin("127.0.0.1:0"));
+
+    // Services with one address share a server, so no other test may have this one.
+    let running = Running::start(test.service(test.consumer().on("#", bill)).admin("127.0.0.2:0"));
     running.until_health_says("the provider is away").await;
     for path in ["/healthz", "/readyz"] {
         let answer = get(&running.monitor, path).await;
