@@ -100,7 +100,9 @@ impl<'p> Programs<'p> {
                 && both.is_some_and(|(own, other)| own.differs(other) && own.routes.is_subset(&other.routes))
                 && !self.is_replaced(other)
         };
-        self.is_replaced(process) && !self.all.iter().any(is_witness_for)
+        let mut alike = self.version(process).into_iter().flat_map(|version| &version.workers);
+        let is_last_of_version = alike.all(|worker| worker.silence >= process.silence);
+        self.is_replaced(process) && !(is_last_of_version && self.all.iter().any(is_witness_for))
     }
 
     fn likeness(&self, survivor: &Process, gone: &Process) -> Likeness {
