@@ -69,6 +69,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
         };
     }
     let service = Service::new(&pool, "test").version(&words).consume(router).pruner(None);
+    let service = service.waive("wait-in-inbox");
     let mut service = service.waive("durability").replay_every(Duration::from_millis(300));
     if words.split(' ').any(|word| word == "web") {
         service = service.consume_elsewhere();
