@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use idem::Backend;
 use idem::operator::{Applied, Disposition};
-use idem::replicas::{Address, Replicas};
+use idem::replicas::{Address, PauseOptions, Replicas};
 use serde_json::json;
 
 use self::repeats::Repeats;
@@ -19,25 +19,28 @@ use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::text;
 
-use texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
+use texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST, others_wait};
 
 pub(super) async fn pause<DB: Backend>(
     database: &Database<DB>,
     args: &PauseArgs,
-    why: &str,
+    options: PauseOptions<'_>,
 ) -> Result<Report, Failure> {
     let Some(consumer) = &args.consumer else {
-        return handler::pause(database, args, why).await;
+        return handler::pause(database, args, options).await;
     };
     let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let address = find(&replicas, consumer, args)?;
-    let applied = actions(database).pause(&address, args.handler.as_deref(), why).await;
+    let applied = actions(database)
+        .pause(&address, args.handler.as_deref(), options)
+        .await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     let rest = args
         .handler
         .as_ref()
         .and_then(|name| handler::still_runs(&replicas, &address, name));
-    let result = format!("paused; {DELAY}{}", rest.unwrap_or_default());
+    let others = others_wait(&replicas, args.handler.as_deref(), options);
+    let result = format!("paused; {DELAY}{others}{}", rest.unwrap_or_default());
     report(database, args, &result, &applied).await
 }
 

@@ -33,6 +33,11 @@ fn handler_concern(replicas: &Replicas, pause: &Pause, handler: &String) -> Conc
         pause.who
     );
     let mut next_step = next_step(pause);
+    if !pause.is_overtaken && replicas.may_wait_for(handler) {
+        next_step = format!(
+            "{next_step} Other handlers wait for those with the same ordering key, unless you pause it with `--overtake`."
+        );
+    }
     if !sources.unpaused.is_empty() {
         what = format!("{what}, but still runs on {}", names(&sources.unpaused));
         next_step = format!("{next_step} To pause it on every source, run `idem pause --handler {handler}`.");

@@ -27,6 +27,8 @@ pub(super) struct HandlerCall<DB: Backend> {
     letter: Option<Received>,
     /// Another handler that has a later message of the key, and waits for this call.
     pub(super) holds_up: Option<String>,
+    /// Whether the handler that last blocked the call is paused.
+    pub(super) is_behind_pause: bool,
     /// The first of the copies with the message's key that wait for this handler, at the last lookup.
     pub(super) first_copy: Option<FirstCopy>,
     /// Whether the call may move to the inbox if its handler is busy.
@@ -77,6 +79,7 @@ impl<DB: Backend> HandlerCall<DB> {
             counted_at: Instant::now(),
             letter: None,
             holds_up: None,
+            is_behind_pause: false,
             first_copy: None,
             may_make_way: true,
         }

@@ -109,7 +109,7 @@ pub(crate) struct Search<'a> {
     /// The row id of the caller's own message, if that comes from the inbox. Later rows do not count.
     pub(crate) before: Option<i64>,
     /// The handler that may have to wait.
-    pub(crate) caller: &'static str,
+    pub(crate) caller: &'a str,
     /// Returns whether the caller has to wait for this message. For one caller, the answer depends only on the message.
     pub(crate) is_in_the_way: &'a (dyn Fn(&Received) -> bool + Sync),
 }

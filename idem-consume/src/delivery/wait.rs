@@ -105,8 +105,11 @@ impl<DB: Backend> Delivery<'_, DB> {
         let call = &self.calls[call];
         self.tracked.returned(call.error_for_health(), wait.after);
         if let CallState::Blocked(Blocker::OtherHandler | Blocker::Sibling) = call.state() {
-            // The message only waits for another handler. Do not call `settled`, or the health
-            // check would miss that the other handler is stuck.
+            // The message only waits for another handler. That is no progress, or the health check would miss that the other
+            // handler is stuck. A paused one is meant to be.
+            if call.is_behind_pause {
+                self.tracked.settled();
+            }
             self.upstream.handle.wait_again(wait, Some(call.error()));
             return;
         }

@@ -236,6 +236,7 @@ async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_the_last_rel
     script.run(0, "resume billing --handler mails");
     script.run(0, "pause billing --why maintenance");
     script.run(1, "pause unknown");
+    script.run(1, "pause --handler unknown --overtake");
     script.run(0, "dead jobs");
     script.run(0, "dead continue 2");
     script.run(0, "dead stop 2");

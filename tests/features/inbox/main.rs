@@ -31,6 +31,7 @@ mod postgres {
     mod operating;
     mod order;
     mod outages;
+    mod pauses;
     mod queue;
     mod resends;
     mod routers;
@@ -64,6 +65,7 @@ mod mysql {
     mod logs;
     mod order;
     mod outages;
+    mod pauses;
     mod queue;
     mod resends;
     mod routers;
@@ -96,6 +98,7 @@ mod sqlite {
     mod logs;
     mod order;
     mod outages;
+    mod pauses;
     mod queue;
     mod resends;
     mod routers;

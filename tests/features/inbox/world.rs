@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use idem::error::Marked;
 use idem::inbox::{Entry, Filter, State as Waits};
+use idem::operator::{Actions, InboxAction};
+use idem::replicas::{Address, Replicas};
 use idem::{DeadLetters, Event, Tenant, Tx, idempotent};
 use idem_consume::inbox::Waiting;
 use idem_consume::service::{MessageId, Monitor, Router, State};
@@ -116,6 +118,15 @@ pub(super) async fn mail(
     script.perform(tx, format!("mail {id}")).await
 }
 
+#[idempotent(key = "id", consumer = "endings", attempts = 5, redelivery = "1d", retain = "30d")]
+pub(super) async fn end(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    State(script): State<Script>,
+) -> anyhow::Result<()> {
+    script.perform(tx, format!("end {id}")).await
+}
+
 pub(super) struct World {
     pub(super) fixture: Fixture<Db>,
     pub(super) pool: Pool<Db>,
@@ -189,6 +200,11 @@ impl World {
         routes.on("book", book).on("mail", mail)
     }
 
+    /// The usual routes, and `end` for a third handler.
+    pub(super) fn three_handlers(&self) -> Router<Db, Script> {
+        self.routes(Waiting::new()).on("end", end)
+    }
+
     /// The tests share a process, so each store has its own tenant.
     pub(super) fn service(&self, routes: Router<Db, Script>) -> Service<Db, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
@@ -248,6 +264,45 @@ impl World {
                 .eq(wanted.iter().copied())
         })
         .await;
+    }
+
+    /// Waits until this message has found that it has to wait for that handler.
+    pub(super) async fn until_held_up(&self, id: &str, by: &str) {
+        until(&format!("`{by}` to hold up {id}"), async || {
+            let entries = Filter::all().id(id).list(&self.pool, 10).await.unwrap();
+            entries.iter().any(|entry| entry.held_up_by.as_deref() == Some(by))
+        })
+        .await;
+    }
+
+    /// Ends all faults, and makes the copies that have failed due.
+    pub(super) async fn recover(&self) {
+        self.script.fix();
+        let actions = Actions::new(&self.pool, "tests");
+        let failed = Filter::all().state(Waits::Failed);
+        let plan = actions.plan_inbox(InboxAction::Run, &failed, usize::MAX).await.unwrap();
+        actions.apply_inbox(&plan).await.unwrap();
+    }
+
+    /// Starts a service in which this handler is paused from the start.
+    pub(super) async fn start_paused(&self, service: impl Fn() -> Service<Db, Script>, handler: &str) -> Running {
+        let first = Running::start(service());
+        until("the start", async || first.monitor.health().is_healthy()).await;
+        first.stop().await;
+        let actions = Actions::new(&self.pool, "tests");
+        actions.pause(&self.address().await, Some(handler), "").await.unwrap();
+        Running::start(service())
+    }
+
+    pub(super) async fn resume(&self, handler: &str) {
+        let actions = Actions::new(&self.pool, "tests");
+        actions.resume(&self.address().await, Some(handler)).await.unwrap();
+    }
+
+    /// The address of the consumer, once a service has run.
+    pub(super) async fn address(&self) -> Address {
+        let process = &Replicas::read(&self.pool).await.unwrap().processes[0];
+        process.address(&process.consumers[0])
     }
 
     pub(super) async fn letters(&self) -> Vec<String> {

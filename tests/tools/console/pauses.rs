@@ -186,3 +186,42 @@ async fn a_stopped_service_whose_source_is_paused_has_no_empty_list_of_handlers(
     let page = site.wait_for("/", "Resume").await;
     assert!(!page.body.contains("Handlers of"), "{page:?}");
 }
+
+#[tokio::test]
+async fn p19_both_tools_say_that_other_handlers_will_wait_and_can_let_them_overtake() {
+    const WARNING: &str = "other handlers will wait";
+    let store = Store::<Postgres>::new().await;
+    let mut consumer = replicas::Consumer::default();
+    consumer.name = "shop".into();
+    consumer.has_inbox = true;
+    for name in ["billing", "mail"] {
+        let mut handler = replicas::Handler::default();
+        handler.consumer = name.into();
+        handler.is_lagging = name == "mail";
+        consumer.handlers.push(handler);
+    }
+    report_consumers(&store, "shop", vec![consumer], Presence::Running).await;
+    let is_overtaken = || store.idem("status --json").json()["pauses"][0]["overtake"] == true;
+
+    has(&store.idem("pause --handler billing").done(), &[WARNING]);
+    assert!(!is_overtaken());
+    assert!(
+        !store
+            .idem("pause --handler billing --overtake")
+            .done()
+            .contains(WARNING)
+    );
+    assert!(is_overtaken());
+    store.idem("pause shop --overtake").fails(2, &["--handler"]);
+
+    let site = Site::of(Console::new(&store.pool)).await;
+    site.wait_for("/", ">Change</a>").await;
+    let question = site.get("/pause?service=shop&handler=billing").await;
+    question.has(200, &["they wait for this handler", "name=\"overtake\""]);
+    for (field, expected) in [("", false), ("&overtake=on", true)] {
+        let form = format!("service=shop&handler=billing&why=test{field}");
+        site.post("/pause", &form).await.has(303, &[]);
+        assert_eq!(is_overtaken(), expected);
+    }
+    assert!(!store.idem("pause --handler mail").done().contains(WARNING));
+}

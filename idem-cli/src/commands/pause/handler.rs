@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use idem::Backend;
 use idem::internal::HandlerSources;
 use idem::operator::{Applied, Disposition};
-use idem::replicas::{Address, Replicas};
+use idem::replicas::{Address, PauseOptions, Replicas};
 use serde_json::{Value, json};
 
 use super::repeats::Repeats;
-use super::texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
+use super::texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST, others_wait};
 use crate::args::PauseArgs;
 use crate::commands::action::{actions, explain, unrecorded};
 use crate::database::Database;
@@ -20,20 +20,23 @@ use crate::text;
 pub(super) async fn pause<DB: Backend>(
     database: &Database<DB>,
     args: &PauseArgs,
-    why: &str,
+    options: PauseOptions<'_>,
 ) -> Result<Report, Failure> {
     let handler = args.handler.as_deref().unwrap_or_default();
-    let (service, sources) = find(database, handler, args.service.as_deref()).await?;
-    let applied = actions(database).pause_handler(&service, handler, why).await;
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    let (service, sources) = find(&replicas, handler, args.service.as_deref())?;
+    let applied = actions(database).pause_handler(&service, handler, options).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     let all = &sources.paused | &sources.unpaused;
-    let result = format!("paused on {}; {DELAY}", names(&all));
+    let others = others_wait(&replicas, Some(handler), options);
+    let result = format!("paused on {}; {DELAY}{others}", names(&all));
     report(database, handler, &result, &all, &applied).await
 }
 
 pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Report, Failure> {
     let handler = args.handler.as_deref().unwrap_or_default();
-    let (service, HandlerSources { paused, .. }) = find(database, handler, args.service.as_deref()).await?;
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    let (service, HandlerSources { paused, .. }) = find(&replicas, handler, args.service.as_deref())?;
     let applied = actions(database).resume_handler(&service, handler).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     if applied.count(Disposition::Done) == 0 {
@@ -87,12 +90,7 @@ async fn report<DB: Backend>(
 }
 
 /// Finds the service that has the handler, with its sources. Fails with a list of choices if none or several have it.
-async fn find<DB: Backend>(
-    database: &Database<DB>,
-    handler: &str,
-    wanted: Option<&str>,
-) -> Result<(String, HandlerSources), Failure> {
-    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+fn find(replicas: &Replicas, handler: &str, wanted: Option<&str>) -> Result<(String, HandlerSources), Failure> {
     let mut services = replicas.sources_of(handler);
     let option = |service| format!("--service '{service}'");
     let mut choices: Vec<String> = services.keys().map(option).collect();

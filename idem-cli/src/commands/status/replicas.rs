@@ -235,6 +235,7 @@ pub(super) fn pause(pause: &Pause) -> Value {
         "since": text::rfc3339(pause.since),
         "who": pause.who,
         "why": pause.why,
+        "overtake": pause.is_overtaken,
     })
 }
 

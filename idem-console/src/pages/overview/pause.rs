@@ -7,7 +7,7 @@ use idem::effects::{Filter, Status};
 use idem::internal::HandlerSources;
 use idem::operator::Applied;
 use idem::operator::Disposition;
-use idem::replicas::{Address, Replicas};
+use idem::replicas::{Address, PauseOptions, Replicas};
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -90,10 +90,11 @@ pub(crate) fn ask(visit: &Visit) -> Answer {
                         p { "Messages stay at the broker, which drops them if the pause outlasts its retention." }
                     } @else {
                         p {
-                            "The other handlers keep running. Without an inbox, this handler's messages "
-                            "wait as dead letters that are marked for replay. If they are ordered, they block "
-                            "the whole source instead."
+                            "The other handlers keep running, but they wait for this handler's earlier messages with the "
+                            "same ordering key. Without an inbox, its messages wait as dead letters that are marked for "
+                            "replay. If they are ordered, they block the whole source instead."
                         }
+                        p { label { input type="checkbox" name="overtake"; " Let other handlers overtake its messages" } }
                     }
                     label.field { "Why?" input type="text" name="why" maxlength="120" required autofocus; }
                 }
@@ -107,10 +108,11 @@ pub(crate) fn ask(visit: &Visit) -> Answer {
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let target = Target::read(visit)?;
     let why = visit.params.get("why").unwrap_or_default();
+    let options = PauseOptions::new(why).overtake(visit.params.get("overtake").is_some());
     let actions = app.actions(visit);
     let applied = match &target {
-        Target::Consumer(address, handler) => actions.pause(address, *handler, why).await?,
-        Target::Handler { service, handler } => actions.pause_handler(service, handler, why).await?,
+        Target::Consumer(address, handler) => actions.pause(address, *handler, options).await?,
+        Target::Handler { service, handler } => actions.pause_handler(service, handler, options).await?,
     };
     Ok(switched(app, visit, "paused", &target, &applied).await)
 }
@@ -249,6 +251,7 @@ fn switch(visit: &Visit, target: &Target<'_>, paused: usize, sources: usize) -> 
         @else if paused > 0 { (badge(Tone::Warn, &format!("paused on {paused} of {sources} sources"))) }
         @if visit.may_change() {
             @if paused < sources { a.button.small href=(visit.url_with("/pause", &fields)) { "Pause" } }
+            @else if target.handler().is_some() { a.button.small href=(visit.url_with("/pause", &fields)) { "Change" } }
             @if paused > 0 { (post_button(&visit.url("/resume"), &fields, "small", "Resume")) }
         }
     }

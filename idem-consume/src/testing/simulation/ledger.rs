@@ -64,6 +64,8 @@ pub(super) struct Ledger {
     mail_fails_since: Option<Instant>,
     /// The handler that [`Fault::HandlerPaused`] is about.
     pub(super) paused: &'static str,
+    /// Whether its pause lets other handlers overtake it.
+    pub(super) is_pause_overtaken: bool,
     pub(super) topics: Vec<Topic>,
     calls: BTreeMap<(usize, &'static str), Script>,
     /// The number of each call's message, while that call is running.

@@ -220,8 +220,9 @@ impl Replicas for World {
 
     fn handlers(&self) -> BTreeMap<String, Standing> {
         let lagging = self.state().ledger().lagging.clone();
+        let is_pause_overtaken = self.state().ledger().is_pause_overtaken;
         let standing = |handler: &str| {
-            if lagging.contains(&handler) {
+            if lagging.contains(&handler) || is_pause_overtaken && self.has_paused(handler) {
                 Standing::Lagging
             } else if self.has_paused(handler) {
                 Standing::Paused

@@ -35,6 +35,7 @@ const PAUSES: SideTable = SideTable {
         ("queue", Type::Name, REQUIRED),
         // The `consumer` of one handler. Empty for all handlers.
         ("handler", Type::Name, REQUIRED),
+        // 1 if other handlers overtake the paused one, and 2 if they wait for it.
         ("version", Type::Number, REQUIRED),
         ("paused_at", Type::Number, REQUIRED),
         ("actor", Type::Text, REQUIRED),

@@ -29,6 +29,18 @@ impl Replicas {
         !services.is_empty() && others.all(is_paused_whole)
     }
 
+    /// Whether other handlers may have to wait for this one while it is paused.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_wait_for(&self, handler: &str) -> bool {
+        let consumers = self.processes.iter().flat_map(|process| &process.consumers);
+        consumers.filter(|consumer| consumer.has_inbox).any(|consumer| {
+            let mut all = consumer.handlers.iter();
+            all.clone().any(|other| other.consumer != handler)
+                && all.any(|own| own.consumer == handler && !own.is_lagging)
+        })
+    }
+
     /// Returns the sources of the handler with this `consumer`, for each service that has reported or paused it.
     #[doc(hidden)]
     #[must_use]

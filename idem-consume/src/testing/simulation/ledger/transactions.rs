@@ -68,6 +68,7 @@ impl WorldState {
             has_inbox: seed % 6 < 4,
             overtakes_missing_rows: random.bool(),
             paused: [BILL, MAIL, STATS][random.usize(..3)],
+            is_pause_overtaken: seed % 8 == 7,
             lagging: if random.bool() { vec![MAIL] } else { Vec::new() },
             has_slow_calls: false,
             timeout: None,
@@ -205,13 +206,14 @@ impl WorldState {
         let ledger = self.service.as_ref()?;
         let message = &self.messages[number];
         // With an inbox, a message may overtake a handler that is routed with `on_lagging`. It may also overtake one
-        // that was paused, or failed because its query found no row, at any time since the message was published.
+        // whose query found no row, or whose pause allows that, at any time since the message was published.
         let is_excused = |other: &'static str| {
             let was_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, message.published);
+            let may_pass_pause = ledger.is_pause_overtaken || ledger.topics[number].handlers().contains(&other);
             let missed_row_at = ledger.row_missing_at.get(&(message.key, other));
             let has_missed_row = missed_row_at.is_some_and(|at| *at >= message.published);
             let is_lagging = ledger.lagging.contains(&other);
-            ledger.has_inbox && (was_paused || has_missed_row || is_lagging)
+            ledger.has_inbox && (was_paused && may_pass_pause || has_missed_row || is_lagging)
         };
         for earlier in (0..number).filter(|earlier| self.messages[*earlier].key == message.key) {
             let others = ledger.topics[earlier].handlers();

@@ -227,7 +227,7 @@ impl<DB: Backend> Actions<DB> {
             for (from, to) in moves {
                 statements.push(copy_pauses::<DB>(from, to));
                 let address = replicas::Address::new(&to.service, &to.name, &to.queue);
-                statements.push(insert_pause::<DB>([&address], None, &self.who, &why));
+                statements.push(insert_pause::<DB>([&address], None, &self.who, (&why).into()));
             }
             let services = moves.iter().map(|(from, _)| sql.text(&from.service));
             statements.push(format!("DELETE FROM idem_pauses WHERE {}", one_of("service", services)));

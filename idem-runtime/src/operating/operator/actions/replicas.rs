@@ -8,8 +8,8 @@ use crate::features::history::entry::Action;
 use crate::features::history::recorder::Subject;
 use crate::features::replicas::Process;
 use crate::features::replicas::owed::{away_but_not_meant, gone_with_handler};
-use crate::features::replicas::statements::{VERSION, name};
-use crate::features::replicas::{Address, Replicas};
+use crate::features::replicas::statements::name;
+use crate::features::replicas::{Address, Pause, PauseOptions, Replicas};
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
 use crate::protocol::autonomous::Transaction;
@@ -24,10 +24,17 @@ const HANDLER_NAMES: &str = "a handler's name is the `consumer` of its attribute
 impl<DB: Backend> Actions<DB> {
     /// Pauses a consumer on every replica, or only its handler with this `consumer`, until it is
     /// [resumed](Self::resume). Within five seconds, no delivery and no replay starts any more. A second pause replaces
-    /// the first one's reason.
+    /// the first one's reason and [options](PauseOptions).
     ///
     /// It objects if no process has reported such a consumer or handler, or if the reason has more than 500 bytes.
-    pub async fn pause(&self, address: &Address, handler: Option<&str>, why: &str) -> Result<Applied, ActionError> {
+    pub async fn pause(
+        &self,
+        address: &Address,
+        handler: Option<&str>,
+        options: impl Into<PauseOptions<'_>>,
+    ) -> Result<Applied, ActionError> {
+        let options = options.into();
+        let why = options.why;
         check_reason(why)?;
         if !is_reported(&Replicas::read(&self.pool).await?, address, handler) {
             let handler = handler
@@ -36,7 +43,7 @@ impl<DB: Backend> Actions<DB> {
             let what = format!("no process has reported a source `{}`{handler}", address.consumer);
             return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         }
-        let upsert = insert_pause::<DB>([address], handler, &self.who, why);
+        let upsert = insert_pause::<DB>([address], handler, &self.who, options);
         self.change_replicas(upsert, Action::Pause, handler.or(Some(&address.consumer)), why)
             .await
     }
@@ -55,7 +62,14 @@ impl<DB: Backend> Actions<DB> {
 
     /// [Pauses](Self::pause) a handler on every source that any process of this service has reported with it, whether or
     /// not that process still runs. A source that is reported later is not paused.
-    pub async fn pause_handler(&self, service: &str, handler: &str, why: &str) -> Result<Applied, ActionError> {
+    pub async fn pause_handler(
+        &self,
+        service: &str,
+        handler: &str,
+        options: impl Into<PauseOptions<'_>>,
+    ) -> Result<Applied, ActionError> {
+        let options = options.into();
+        let why = options.why;
         check_reason(why)?;
         let replicas = Replicas::read(&self.pool).await?;
         let Some(sources) = replicas.sources_of(handler).remove(service) else {
@@ -65,7 +79,7 @@ impl<DB: Backend> Actions<DB> {
 
         // A pause always belongs to one source, so write a row for each.
         let addresses = sources.paused.iter().chain(&sources.unpaused);
-        let upsert = insert_pause::<DB>(addresses, Some(handler), &self.who, why);
+        let upsert = insert_pause::<DB>(addresses, Some(handler), &self.who, options);
         self.change_replicas(upsert, Action::Pause, Some(handler), why).await
     }
 
@@ -164,24 +178,25 @@ fn check_reason(why: &str) -> Result<(), ActionError> {
     Ok(())
 }
 
-/// Builds the statement that adds a pause for each address, or replaces the reason of an existing pause.
+/// Builds the statement that adds a pause for each address, or replaces the options of an existing pause.
 pub(super) fn insert_pause<'a, DB: Backend>(
     addresses: impl IntoIterator<Item = &'a Address>,
     handler: Option<&str>,
     who: &str,
-    why: &str,
+    options: PauseOptions<'_>,
 ) -> String {
     let sql = DB::SYNTAX;
     let who = sql.text(who);
-    let reason = sql.text(why);
+    let reason = sql.text(options.why);
+    let version = Pause::version(options.overtake);
     let row = |address| {
         let key = key::<DB>(address, handler).join(", ");
-        format!("({key}, {VERSION}, {}, {who}, {reason})", sql.now)
+        format!("({key}, {version}, {}, {who}, {reason})", sql.now)
     };
     let rows: Vec<String> = addresses.into_iter().map(row).collect();
     format!(
         "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
-         VALUES {} {} actor = {who}, reason = {reason}",
+         VALUES {} {} version = {version}, actor = {who}, reason = {reason}",
         rows.join(", "),
         (sql.or_update)("service, consumer, queue, handler"),
     )
