@@ -176,7 +176,8 @@ pub const INBOX_TABLE: SideTable = SideTable {
         // A hash of the queue, the handler and the message's ordering key. Rows with the same value are delivered one
         // at a time, in order. Null if the row need not keep an order.
         ("lane", Type::Number, OPTIONAL),
-        // 1 until a process first leases the row, and 0 from then on.
+        // 1 until a process first leases the row, and 0 from then on. Rows with a lower value go first in their `lane`,
+        // so a delayed message gets 2 to let later messages pass.
         ("is_fresh", Type::Number, REQUIRED),
         ("is_redelivered", Type::Number, REQUIRED),
         // Why the row last had to wait.

@@ -145,8 +145,8 @@ impl Event {
         self.with_header(SUBJECT.to_owned(), subject.into())
     }
 
-    /// Holds the event back until this time, by the database's clock. A delayed event is not ordered by its key: it neither
-    /// waits for other events, nor blocks them.
+    /// Holds the event back until this time, by the database's clock. Meanwhile, it does not block its key. In an inbox,
+    /// it joins the end of its key when it is due.
     pub fn not_before(self, time: SystemTime) -> Self {
         self.set(Ok(time), |draft, time| draft.not_before = Some(time))
     }

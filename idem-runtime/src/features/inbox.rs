@@ -22,6 +22,7 @@ mod statements;
 mod store;
 pub(crate) mod subscription;
 pub(crate) mod ticks;
+pub(crate) mod timer_gate;
 pub(crate) mod type_search;
 pub(crate) mod wait;
 

@@ -13,6 +13,15 @@ pub struct FirstCopy {
     pub is_row_missing: bool,
 }
 
+/// The lane for which a delayed message waits although it is due.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimerWait {
+    /// The lane's handler.
+    pub handler: String,
+    /// The lane's first row.
+    pub first: FirstCopy,
+}
+
 /// The text before and after a handler's name in the column `error` of a row that waits for that handler.
 const HELD_UP_BY: (&str, &str) = ("waits for `", "`, which has an earlier message of its key");
 

@@ -41,6 +41,7 @@ mod postgres {
     mod settings;
     mod short_form;
     mod slow_handlers;
+    mod timers;
     mod trips;
     mod unmarked;
     mod waits;
@@ -75,6 +76,7 @@ mod mysql {
     mod settings;
     mod short_form;
     mod slow_handlers;
+    mod timers;
     mod trips;
     mod unmarked;
     mod waits;
@@ -106,6 +108,7 @@ mod sqlite {
     mod senders;
     mod settings;
     mod short_form;
+    mod timers;
     mod unmarked;
     mod waits;
     mod webhook_edges;

@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 use idem::Received;
 use tokio::time::{Instant, timeout};
 
-use super::world::{BUDGET, Fault, LARGEST, PREFETCH, StoredMessage, World, WorldState};
+use super::safeguards::BUDGET;
+use super::world::{Fault, LARGEST, PREFETCH, StoredMessage, World, WorldState};
 use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
@@ -66,8 +67,14 @@ impl Connection {
     }
 }
 
-fn is_ready(message: &StoredMessage) -> bool {
-    !message.is_acknowledged && message.holder.is_none() && message.due <= Instant::now()
+impl WorldState {
+    /// The number of the first message that may be delivered.
+    fn first_ready(&self) -> Option<usize> {
+        let is_due = |message: &StoredMessage| {
+            !message.is_acknowledged && message.holder.is_none() && message.due <= Instant::now()
+        };
+        (0..self.messages.len()).find(|number| is_due(&self.messages[*number]) && !self.waits_for_timer(*number))
+    }
 }
 
 struct Subscription {
@@ -84,7 +91,7 @@ impl Subscription {
         if state.messages.iter().filter(|message| message.holder == holder).count() >= PREFETCH {
             return None;
         }
-        let number = state.messages.iter().position(is_ready)?;
+        let number = state.first_ready()?;
         let message = &mut state.messages[number];
         message.holder = holder;
         message.delivered = Instant::now();
@@ -137,7 +144,7 @@ impl Session for Subscription {
         let connection = self.connection.clone();
         Box::pin(async move {
             connection.answer().await?;
-            Ok(connection.world.state().messages.iter().any(is_ready).into())
+            Ok(connection.world.state().first_ready().is_some().into())
         })
     }
 

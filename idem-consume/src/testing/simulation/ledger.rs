@@ -245,6 +245,13 @@ impl Ledger {
         !call.is_finished && !call.may_be_overtaken && !is_letter_late
     }
 
+    /// Allows the later messages of its key to go before this one.
+    pub(super) fn let_overtake(&mut self, number: usize) {
+        for (_, call) in self.calls.iter_mut().filter(|((own, _), _)| *own == number) {
+            call.may_be_overtaken = true;
+        }
+    }
+
     fn is_handed_over(&self, number: usize, handler: &str) -> bool {
         self.handed_over.contains(&(number, handler.to_owned()))
     }

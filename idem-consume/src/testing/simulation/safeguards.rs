@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::world::BUDGET;
 use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::settlement::DEADLINE;
 
+pub(super) const BUDGET: usize = 4000;
 pub(super) const STALL_AFTER: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy)]
@@ -26,6 +26,8 @@ pub(super) struct Safeguards {
     pub(super) finds_siblings: bool,
     /// Whether a delivery also finds the earlier messages with its key that wait for other handlers.
     pub(super) searches_lanes: bool,
+    /// Whether a timer waits for the copies of earlier messages before it starts.
+    pub(super) holds_timers: bool,
 }
 
 pub(super) const SHIPPED: Safeguards = Safeguards {
@@ -38,4 +40,5 @@ pub(super) const SHIPPED: Safeguards = Safeguards {
     finds_copies: true,
     finds_siblings: true,
     searches_lanes: true,
+    holds_timers: true,
 };

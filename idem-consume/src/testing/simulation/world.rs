@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ledger::Ledger;
+use super::timers::Timer;
 use crate::delivery::handler::{AbortCause, Judgement};
 use crate::delivery::settlement::Letters;
 use crate::message::Message;
@@ -24,7 +25,6 @@ use crate::message::Message;
 pub(super) const CONNECTIONS: u32 = 4;
 pub(super) const PERMITS: usize = CONNECTIONS as usize;
 pub(super) const PREFETCH: usize = 12;
-pub(super) const BUDGET: usize = 4000;
 pub(super) const LARGEST: usize = 1000;
 pub(super) const FAULTS_END: Duration = Duration::from_mins(15);
 /// How long a provider takes to settle a call whose outcome is unknown.
@@ -85,6 +85,8 @@ pub(super) struct StoredMessage {
     /// Whether the message has taken effect, or is a dead letter. A service has its [`Ledger`] instead.
     is_done: bool,
     pub(super) is_acknowledged: bool,
+    /// Set if the message was sent with a delay, which has ended when it is `published`.
+    pub(super) timer: Option<Timer>,
 }
 
 #[derive(Clone)]
@@ -151,6 +153,7 @@ impl World {
                 holder: None,
                 is_done: false,
                 is_acknowledged: false,
+                timer: None,
             }
         };
         let messages = (0..100).map(message).collect();
@@ -360,7 +363,8 @@ impl WorldState {
         };
         let mut messages = self.messages.iter().enumerate();
         let (_, waiting) = messages.find(|(number, message)| {
-            message.kind == Kind::Good && !message.is_acknowledged && !is_in_handler(*number)
+            let is_waiting = !message.is_acknowledged && !is_in_handler(*number) && !self.waits_for_timer(*number);
+            message.kind == Kind::Good && is_waiting && message.timer.is_none()
         })?;
         Some(waiting.published.max(self.last_acknowledged))
     }

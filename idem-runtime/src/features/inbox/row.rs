@@ -16,6 +16,7 @@ use crate::message::key::MAX_KEY_BYTES;
 use crate::message::pattern::split_sender;
 use crate::message::tombstone::time_of;
 use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers};
+use crate::util::decode::{EVENT_KEY, exact_header};
 
 /// The layout of the rows that this release writes and takes.
 pub(super) const VERSION: u32 = 1;
@@ -51,6 +52,8 @@ pub struct NewRow {
 enum Timing {
     Now,
     At(i64),
+    /// A delayed event that is due, and so joins its key's lane at once.
+    DueTimer,
     /// A message that is stored for one handler to process later: why and how long it waits, and when it was sent.
     After(Wait, SystemTime),
 }
@@ -124,7 +127,11 @@ impl NewRow {
             lane: event.key().map(|key| lane(queue, "", key.as_bytes())),
             headers: encode_headers(&headers),
             payload: event.payload().to_vec(),
-            timing: Timing::Now,
+            timing: if event.is_delayed && event.key().is_some() {
+                Timing::DueTimer
+            } else {
+                Timing::Now
+            },
             owner: 0,
             has_waited: false,
         }
@@ -176,7 +183,7 @@ impl NewRow {
     pub(super) fn not_before(&self) -> Option<SystemTime> {
         match self.timing {
             Timing::At(time) => Some(time_of(time)),
-            Timing::Now | Timing::After(..) => None,
+            Timing::Now | Timing::DueTimer | Timing::After(..) => None,
         }
     }
 
@@ -259,6 +266,7 @@ impl NewRow {
     fn wait_values(&self) -> Vec<Value> {
         let (state, at, wait, sent) = match &self.timing {
             Timing::Now => (State::Ready.name(), 0, None, None),
+            Timing::DueTimer => (State::Behind.name(), 0, None, None),
             Timing::At(time) => (State::Delayed.name(), *time, None, None),
             Timing::After(wait, sent) => {
                 let sent = milliseconds(*sent).min(LONGEST.as_millis() * 2);
@@ -286,7 +294,7 @@ impl NewRow {
 type Content<'a> = (&'a [u8], &'a [(String, Vec<u8>)], SystemTime);
 
 /// A row that a subscription has leased.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Taken {
     /// The row's id.
     pub position: i64,
@@ -311,6 +319,12 @@ pub struct Taken {
 impl Taken {
     /// The columns that [`read`](Self::read) expects before the payload.
     pub(super) const COLUMNS: &str = "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers";
+
+    /// The message's ordering key.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        exact_header(&self.headers, EVENT_KEY)
+    }
 
     pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {

@@ -9,6 +9,7 @@ use sqlx::Pool;
 use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::error::Error;
+use crate::features::inbox::cancel::IS_UNTAKEN;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::statements::{SLEEPER, id_lists, numbers, on_first_row, read, run_by_index};
 
@@ -33,15 +34,20 @@ impl Sleepers {
     pub(super) fn add(&mut self, rows: &[Box<dyn Row>]) -> Result<bool, Error> {
         let ids = numbers(rows)?;
         for id in &ids {
-            self.found.entry(*id).or_insert_with(Instant::now);
+            self.add_id(*id);
         }
         Ok(!ids.is_empty())
+    }
+
+    pub(super) fn add_id(&mut self, id: i64) {
+        self.found.entry(id).or_insert_with(Instant::now);
     }
 
     /// Gives the found rows a due time again, except those that are locked, and returns those times by id.
     pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<(i64, i64)>, Error> {
         let wake = |ids: String| {
-            let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
+            let rows = format!("{ids} AND (due_at IS NULL OR ({IS_UNTAKEN} AND lane IS NOT NULL))");
+            let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &rows);
             format!("{update}; SELECT id, due_at FROM idem_inbox WHERE {ids} ORDER BY id")
         };
         let statements: Vec<String> = id_lists::<DB>(self.found.keys().copied()).map(wake).collect();

@@ -103,6 +103,10 @@ pub(super) fn on_first_row(expression: &str) -> String {
 /// The id of a lane's first row if that row *sleeps*, which means that it has no due time. Otherwise `NULL`.
 pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
 
+/// Like [`SLEEPER`], but also finds a timer, which may have been postponed to wait for a copy.
+pub(super) const SLEEPER_OR_TIMER: &str =
+    "CASE WHEN h.due_at IS NULL OR (h.state = 'behind' AND h.is_fresh > 0 AND h.handler = '') THEN h.id END";
+
 /// Returns queries with one row for each of these lanes (per-key queues), which holds this expression evaluated on the
 /// lane's first row.
 pub(super) fn firsts<DB: Backend>(lanes: &[i64], expression: &str) -> Vec<String> {

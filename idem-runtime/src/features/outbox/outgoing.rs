@@ -20,6 +20,8 @@ pub struct Outgoing {
     /// `None` if someone has written anything but a JSON object of texts into the column.
     pub(super) headers: Option<Headers>,
     pub(super) published_at: i64,
+    /// Whether the outbox has held the event back until its `not_before`.
+    pub(crate) is_delayed: bool,
     cloud_events: Vec<(&'static str, String)>,
 }
 
@@ -44,6 +46,7 @@ impl Outgoing {
             payload: row.optional_bytes(at + 4)?.unwrap_or_default(),
             headers: serde_json::from_str(&row.text(at + 5)?).ok(),
             published_at: row.number(at + 6)?,
+            is_delayed: false,
             cloud_events: Vec::new(),
         })
     }
@@ -58,6 +61,7 @@ impl Outgoing {
             payload: row.payload,
             headers: serde_json::from_str(&row.headers).ok(),
             published_at: 0,
+            is_delayed: false,
             cloud_events: Vec::new(),
         }
     }

@@ -200,6 +200,28 @@ impl WorldState {
         });
     }
 
+    /// Records a violation if this timer starts although a handler has yet to finish an earlier message of its key, and
+    /// one of the timer's own handlers would wait for that. A missing row is no excuse.
+    pub(in crate::testing::simulation) fn check_start_of_timer(&mut self, number: usize, asked_at: Instant) {
+        let Some(ledger) = &self.service else { return };
+        let own = ledger.topics[number].handlers();
+        let is_awaited = |earlier: usize, other: &'static str| {
+            let is_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, asked_at);
+            let passes_pause = ledger.is_pause_overtaken || own.contains(&other) && own.len() > 1;
+            let theirs = ledger.topics[earlier].handlers();
+            let depends = own.contains(&other) || own.iter().any(|handler| !theirs.contains(handler));
+            depends && !(is_paused && passes_pause) && !ledger.lagging.contains(&other)
+        };
+        let overtaken = (0..number).find(|earlier| {
+            let mut others = ledger.topics[*earlier].handlers().iter();
+            self.messages[*earlier].key == self.messages[number].key
+                && others.any(|other| ledger.holds_key(*earlier, other) && is_awaited(*earlier, other))
+        });
+        self.require(overtaken.is_none(), || {
+            format!("timer {number} starts too soon: {overtaken:?} is unfinished")
+        });
+    }
+
     /// Finds an earlier message of the key that another handler should have finished before this call. Returns that
     /// message's number and that handler.
     fn overtaken_handler(&self, number: usize, handler: &'static str) -> Option<(usize, &'static str)> {

@@ -89,8 +89,8 @@ async fn absent_handlers<DB: Backend>(_: &mut ConnectionGuard<'_, DB>, _: &str) 
 
 /// Builds a query for the age of the inbox's oldest row, with one lookup in each of four index ranges.
 ///
-/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet. Those have no ordering
-/// key, were never delivered, and do not count as waiting. All four ranges are read by one statement, because a row may
+/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet. Those have no
+/// lane, were never delivered, and do not count as waiting. All four ranges are read by one statement, because a row may
 /// move from one to another.
 fn select_ages<DB: Backend>(queues: &str, is_absent: &str) -> String {
     let sql = DB::SYNTAX;

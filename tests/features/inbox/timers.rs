@@ -1,0 +1,232 @@
+//! Timers: delayed messages with an ordering key. The key `k` has the timer `k/timer`, which the handler `pay` cancels.
+
+use std::time::{Duration, SystemTime};
+
+use idem::inbox::{Filter, State as Waits};
+use idem::{Event, Tx, idempotent};
+use idem_consume::inbox::Waiting;
+use idem_consume::service::{MessageId, State};
+use idem_consume::{Inbox, Service};
+use idem_tests::consuming::until;
+
+use super::Db;
+use super::world::{Fault, Running, Script, World, book, end, mail, numbered};
+
+#[idempotent(key = "id", consumer = "payments", attempts = 50, redelivery = "1d", retain = "30d")]
+async fn pay(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    State(script): State<Script>,
+    inbox: Inbox<Db>,
+) -> anyhow::Result<()> {
+    script.perform(tx, format!("pay {id}")).await?;
+    let (key, _) = id.split_once('/').unwrap();
+    if inbox.cancel(tx, &format!("{key}/timer")).await? {
+        script.perform(tx, format!("cancelled {key}")).await?;
+    }
+    Ok(())
+}
+
+fn tomorrow() -> SystemTime {
+    SystemTime::now() + Duration::from_hours(24)
+}
+
+impl World {
+    fn with_payments(&self) -> Service<Db, Script> {
+        self.short_form().on("book", book).on("end", end).on("pay", pay)
+    }
+
+    /// Sends a timer of the type `end`. What precedes the `/` in its id is its key.
+    async fn set_timer(&self, id: &str, time: SystemTime) {
+        let (key, _) = id.split_once('/').unwrap();
+        let timer = Event::new("end", &()).key(key).not_before(time);
+        let mut tx = idem::begin(&self.pool).await.unwrap();
+        self.inbox.send(&mut tx, id, timer).await.unwrap();
+        tx.commit().await.unwrap();
+    }
+
+    async fn move_timer(&self, id: &str, time: SystemTime) {
+        let mut tx = idem::begin(&self.pool).await.unwrap();
+        assert!(self.inbox.reschedule(&mut tx, id, time).await.unwrap(), "{id}");
+        tx.commit().await.unwrap();
+    }
+
+    /// Sets a timer for each of 20 keys, sends their payments, and then lets the timers become due.
+    async fn pay_in_time(&self) {
+        for key in numbered("k", 20) {
+            self.set_timer(&format!("{key}/timer"), tomorrow()).await;
+            self.send("pay", [format!("{key}/paid")]).await;
+            self.move_timer(&format!("{key}/timer"), SystemTime::now()).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn p19_after_downtime_a_message_that_arrived_in_time_cancels_its_deadline() {
+    let world = World::new().await;
+    world.pay_in_time().await;
+    world.set_timer("unpaid/timer", SystemTime::now()).await;
+    let services = [(); 2].map(|()| Running::start(world.with_payments()));
+    world.finish(services).await;
+    assert_eq!(world.applied("end").await, ["end unpaid/timer"]);
+    assert_eq!(world.applied("cancelled").await.len(), 20);
+}
+
+#[tokio::test]
+async fn p19_a_deadline_waits_for_a_paused_handler_which_can_still_cancel_it() {
+    let world = World::new().await;
+    let running = world.start_paused(|| world.with_payments(), "payments").await;
+    world.pay_in_time().await;
+    for key in numbered("k", 20) {
+        world.until_held_up(&format!("{key}/timer"), "payments").await;
+    }
+    world.resume("payments").await;
+    world.finish([running]).await;
+    assert_eq!(world.applied("end").await, [""; 0]);
+    assert_eq!(world.applied("cancelled").await.len(), 20);
+}
+
+#[tokio::test]
+async fn p19_timers_join_their_key_in_the_order_of_their_times_and_later_messages_wait_for_them() {
+    let world = World::new().await;
+    world.script.fail("book k/0", Fault::Later);
+    world.set_timer("k/second", tomorrow()).await;
+    world.set_timer("k/first", tomorrow()).await;
+    world.send("book", ["k/0"]).await;
+    world.move_timer("k/first", SystemTime::now()).await;
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    world.move_timer("k/second", SystemTime::now()).await;
+    let running = Running::start(world.service(world.three_handlers()));
+    world.until_held_up("k/first", "books").await;
+    world.send("mail", ["k/1", "other/0"]).await;
+    world.until_applied("mail other", 1).await;
+
+    world.recover().await;
+    world.finish([running]).await;
+    let expected = ["mail other/0", "book k/0", "end k/first", "end k/second", "mail k/1"];
+    assert_eq!(world.applied("").await, expected);
+}
+
+#[tokio::test]
+async fn p19_with_only_one_handler_the_end_of_a_retry_wakes_the_timer_behind_it() {
+    let world = World::new().await;
+    world.script.fail("book k/0", Fault::Later);
+    world.send("book", ["k/0"]).await;
+    world.set_timer("k/timer", SystemTime::now()).await;
+    let running = Running::start(world.service(world.consumer(Waiting::new()).on("#", book)));
+    world.until_held_up("k/timer", "books").await;
+
+    // The timer must not get through by looking again on its own.
+    let postpone = "UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE message_id = 'k/timer'";
+    world.execute(postpone).await;
+    world.recover().await;
+    world.finish([running]).await;
+    assert_eq!(world.applied("").await, ["book k/0", "book k/timer"]);
+}
+
+#[tokio::test]
+async fn p19_a_timer_waits_for_a_message_that_misses_a_row_and_lets_the_message_that_writes_it_pass() {
+    let world = World::new().await;
+    let needs_order = Fault::Needs("SELECT 1 FROM applied WHERE name = 'book k/order'");
+    world.script.fail("pay", needs_order);
+    world.send("pay", ["k/paid"]).await;
+    world.set_timer("k/timer", SystemTime::now()).await;
+    world.set_timer("k/survey", SystemTime::now()).await;
+    let running = Running::start(world.with_payments());
+    world.until_held_up("k/timer", "payments").await;
+    world.send("book", ["k/order"]).await;
+    world.until_applied("book", 1).await;
+
+    world.recover().await;
+    world.finish([running]).await;
+    let expected = ["book k/order", "pay k/paid", "cancelled k", "end k/survey"];
+    assert_eq!(world.applied("").await, expected);
+}
+
+#[tokio::test]
+async fn p19_a_delayed_event_from_the_outbox_also_waits_for_a_message_that_misses_a_row() {
+    let world = World::new().await;
+    world.script.fail("pay", Fault::Needs("SELECT 1 FROM applied"));
+    world.send("pay", ["k/paid"]).await;
+    let service = world.with_payments();
+    let running = Running::start(service);
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    let deadline = Event::new("end", &()).key("k").delay(Duration::from_millis(100));
+    idem::publish(&mut tx, deadline).await.unwrap();
+    tx.commit().await.unwrap();
+    until("the deadline to be held up", async || {
+        world.entries().await.iter().any(|entry| entry.held_up_by.is_some())
+    })
+    .await;
+
+    world.recover().await;
+    world.finish([running]).await;
+    assert_eq!(world.applied("").await[0], "pay k/paid");
+    assert_eq!(world.applied("end").await.len(), 1);
+}
+
+#[tokio::test]
+async fn p19_a_timer_that_is_rescheduled_while_it_waits_frees_its_key() {
+    let world = World::new().await;
+    world.script.fail("book k/0", Fault::Later);
+    world.send("book", ["k/0"]).await;
+    world.set_timer("k/timer", SystemTime::now()).await;
+    let running = Running::start(world.service(world.three_handlers()));
+    world.until_held_up("k/timer", "books").await;
+    world.send("mail", ["k/1"]).await;
+    world.move_timer("k/timer", tomorrow()).await;
+
+    world.recover().await;
+    world.until_waiting(&[("k/timer", Waits::Delayed)]).await;
+    assert_eq!(world.entries().await[0].error, None);
+    running.stop().await;
+    assert_eq!(world.applied("").await, ["book k/0", "mail k/1"]);
+}
+
+#[tokio::test]
+async fn p22_a_timer_does_not_wait_for_a_handler_that_no_other_message_would_wait_for() {
+    for is_lagging in [true, false] {
+        let world = World::new().await;
+        world.script.fail("mail", Fault::Later);
+        world.send("paid", ["k/0"]).await;
+        world.set_timer("k/timer", SystemTime::now()).await;
+        let routes = world.consumer(Waiting::new()).on("end", end);
+        let routes = if is_lagging {
+            routes.on_lagging("paid", mail)
+        } else {
+            routes.on("paid", end).on("paid", mail)
+        };
+        let running = Running::start(world.service(routes));
+        world.until_applied("end k/timer", 1).await;
+        running.stop().await;
+    }
+
+    let world = World::new().await;
+    let audit = || world.service(world.consumer(Waiting::new()).on("#", mail).on("end", end));
+    let running = world.start_paused(audit, "mails").await;
+    world.send("paid", ["k/0"]).await;
+    world.set_timer("k/timer", SystemTime::now()).await;
+    world.until_applied("end k/timer", 1).await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn p19_far_timers_are_not_in_their_keys_queue() {
+    let world = World::new().await;
+    let timer = |id| (id, Event::new("end", &()).key("k").not_before(tomorrow()));
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    let timers = numbered("k/timer-", 10_000).into_iter().map(timer);
+    world.inbox.send_all(&mut tx, timers).await.unwrap();
+    tx.commit().await.unwrap();
+    world.send("book", numbered("k/", 10)).await;
+    let running = Running::start(world.service(world.three_handlers()));
+    world.until_applied("book", 10).await;
+    running.stop().await;
+
+    let in_queues = sqlx::query_scalar("SELECT count(*) FROM idem_inbox WHERE lane IS NOT NULL");
+    let in_queues: i64 = in_queues.fetch_one(&world.pool).await.unwrap();
+    assert_eq!(in_queues, 0);
+    let groups = Filter::all().groups(&world.pool).await.unwrap();
+    assert_eq!((groups[0].state, groups[0].messages), (Waits::Delayed, 10_000));
+}
