@@ -154,6 +154,7 @@ pub(super) fn state_badge(state: State) -> Markup {
         State::Outage => (Tone::Bad, "waiting for an outage to end"),
         State::Behind => (Tone::Info, "behind an earlier message"),
         State::Early => (Tone::Info, "waiting for an earlier version"),
+        State::Snoozed => (Tone::Info, "snoozed by its handler"),
         State::InFlight => (Tone::Info, "waiting for another delivery"),
         _ => (Tone::Info, state.name()),
     };

@@ -18,7 +18,7 @@ use crate::delivery::replicas::Need;
 use crate::delivery::result::{CallResult, Interruption};
 use crate::delivery::routing::Target;
 use crate::delivery::running::Place;
-use crate::delivery::state::{Blocker, CallState};
+use crate::delivery::state::{Blocker, CallState, FailureKind};
 use crate::delivery::store::Store;
 use crate::delivery::workload::Workload;
 use crate::health::wait::Why;
@@ -289,7 +289,10 @@ impl<DB: Backend> AdmittedCall<DB> {
         }
 
         // Report the result to the entrance, which lets redeliveries use the whole limit while they keep succeeding.
-        let has_not_failed = matches!(result.state, CallState::Done | CallState::Blocked(Blocker::Paused));
+        let has_not_failed = match result.state {
+            CallState::Failed(failure) => failure.kind == FailureKind::Snoozed,
+            state => matches!(state, CallState::Done | CallState::Blocked(Blocker::Paused)),
+        };
         place.entrance.called(self.has_failed, has_not_failed);
         Ok(result)
     }

@@ -53,7 +53,7 @@ pub(crate) async fn run<T>(span: Span, call: impl Future<Output = T>, error_type
 /// Returns the span's `error.type` for the result of a handler call, or `None` if the call succeeded.
 pub(crate) fn error_type(result: &Result<Judgement, AbortCause>) -> Option<String> {
     match result.as_ref().map(|judgement| judgement.verdict.reason()) {
-        Ok(Reason::Done) => None,
+        Ok(Reason::Done | Reason::Snoozed) => None,
         Ok(reason) => Some(reason.to_string()),
         Err(AbortCause::Panicked(_)) => Some("panicked".to_owned()),
         Err(AbortCause::TimedOut(_)) => Some("timed_out".to_owned()),

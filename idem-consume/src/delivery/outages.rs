@@ -169,7 +169,7 @@ impl Outages {
                 let run = history.errors.get_or_insert_with(|| ErrorRun::new(probe.handler));
                 run.add(probe.hash(), failure, result, time);
             }
-            FailureKind::InFlight | FailureKind::Early => {}
+            FailureKind::InFlight | FailureKind::Early | FailureKind::Snoozed => {}
         }
     }
 
@@ -194,7 +194,9 @@ impl Outages {
         match (failure.kind, failure.culprit) {
             // Do not treat `RowNotFound` as an outage, although the circuit breaker reports a run of such errors as
             // one. Pausing the handler would hold up the messages that write the missing rows.
-            (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => history.end_outage(probe),
+            (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early | FailureKind::Snoozed, _) => {
+                history.end_outage(probe)
+            }
             (FailureKind::Outage, Culprit::Other) => history.note_outage(probe, failure.after, result),
             (FailureKind::Undecided, Culprit::Other) => {
                 history.note_failing(probe);

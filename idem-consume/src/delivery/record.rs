@@ -171,6 +171,7 @@ fn kind(reason: Reason) -> FailureKind {
         Reason::Undecided => FailureKind::Undecided,
         Reason::InFlight => FailureKind::InFlight,
         Reason::Early => FailureKind::Early,
+        Reason::Snoozed => FailureKind::Snoozed,
         _ => FailureKind::Error,
     }
 }

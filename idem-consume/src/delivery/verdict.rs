@@ -101,7 +101,7 @@ impl<DB: Backend> MessageContext<DB> {
     }
 
     /// Counts a handler call in the metrics, and logs it if it failed. A call does not count as failed if it only has
-    /// to wait, either for a concurrent delivery of the same message or for a message with an earlier `version`.
+    /// to wait: for a concurrent delivery of the same message, for an earlier `version`, or because it has snoozed.
     fn note_call(&self, target: &Target<DB>, judgement: &Judgement, message: &Message<DB>) {
         let meters = &self.status().meters;
         let next = match judgement.verdict.reason() {
@@ -109,7 +109,7 @@ impl<DB: Backend> MessageContext<DB> {
                 meters.succeeded.fetch_add(1, Relaxed);
                 return;
             }
-            Reason::InFlight | Reason::Early => return,
+            Reason::InFlight | Reason::Early | Reason::Snoozed => return,
             Reason::Outage => "waits for the outage to end",
             _ if judgement.may_wait_for_later_message() => &message.with_held_up("is tried again"),
             _ => "is tried again",

@@ -61,8 +61,7 @@ impl Job {
              be skipped as a duplicate",
             self.watch.handler
         );
-        let remedy =
-            "to retry the job later, return an error with `retry_after`. To run it as a new job, give it a new id";
+        let remedy = "to run the job again later, return `Marked::snooze`. To run it as a new job, give it a new id";
         (self.watch.warn)(&Finding::warning("resend", what, remedy));
     }
 }

@@ -369,6 +369,7 @@ pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::internal::Wa
             WaitReason::Outage => State::Outage,
             WaitReason::Early => State::Early,
             WaitReason::InFlight => State::InFlight,
+            WaitReason::Snoozed => State::Snoozed,
         },
         is_row_missing: wait.reason == WaitReason::MissingRow,
         after: match wait.reason {

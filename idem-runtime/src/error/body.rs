@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 
 use crate::error::advice;
+use crate::error::mark::is_snooze;
 use crate::error::transient::{is_conflict, is_transient, stale};
 use crate::util::codes::Stale;
 
@@ -14,6 +15,11 @@ pub struct BodyError {
         allow(dead_code, reason = "only they read it")
     )]
     pub(crate) is_transient: Option<bool>,
+    #[cfg_attr(
+        not(any(feature = "metrics", feature = "tracing")),
+        allow(dead_code, reason = "only they read it")
+    )]
+    pub(crate) is_snooze: bool,
     pub(crate) is_conflict: bool,
     pub(crate) stale: Option<Stale>,
     pub(crate) advice: Option<&'static str>,
@@ -32,6 +38,7 @@ impl BodyError {
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         Self {
             is_transient: Some(is_transient(error)),
+            is_snooze: is_snooze(error),
             is_conflict: is_conflict(error),
             // Blame the connection only for an outdated prepared statement or column list. Other errors of the handler,
             // such as a broken connection, may come from another server that it uses. If they do come from this

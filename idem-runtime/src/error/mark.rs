@@ -5,7 +5,7 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-use crate::error::chain::{Wrapped, downcast};
+use crate::error::chain::{Wrapped, downcast, links};
 
 /// Wraps an error with a verdict on its message: [`is_transient`](crate::is_transient) uses the verdict instead of
 /// looking at the error's sources. The message stays that of the wrapped error.
@@ -45,6 +45,7 @@ pub(crate) enum Says {
     Outage,
     Declined,
     Panicked,
+    Snoozed,
 }
 
 impl Marked {
@@ -75,6 +76,31 @@ impl Marked {
     /// always counts as an attempt, and shows the circuit breaker that the provider is up.
     pub fn declined(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::saying(Says::Declined, error)
+    }
+
+    /// Says that a job cannot go on yet, and should run again after this delay. `reason` tells operators what it waits for.
+    ///
+    /// The handler's writes are rolled back, but this is no failure: it uses no attempt, says nothing about an outage, and
+    /// logs no warning. The job keeps its place in its ordering key, so never wait for a later message with the same key.
+    ///
+    /// A job can only snooze in the inbox. Anywhere else, as in a loop of your own or in the replay of a dead letter, this
+    /// mark means [`declined`](Self::declined) with [`retry_after`](Self::retry_after).
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// use std::time::Duration;
+    ///
+    /// use idem::error::Marked;
+    ///
+    /// fn require_export(is_ready: bool) -> Result<(), Marked> {
+    ///     if !is_ready {
+    ///         return Err(Marked::snooze("the export is not ready", Duration::from_secs(30)));
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn snooze(reason: impl Into<Box<dyn Error + Send + Sync>>, delay: Duration) -> Self {
+        Self::saying(Says::Snoozed, reason).retry_after(delay)
     }
 
     /// Creates the error for a panic that your loop caught. It is transient, always counts as an attempt, and says
@@ -147,6 +173,12 @@ impl Mark {
     pub(crate) fn from_link<'e>(link: &'e (dyn Error + 'static)) -> Option<&'e Self> {
         downcast::<Marked>(link).map_or_else(|| downcast(link), |Marked(mark)| Some(mark))
     }
+}
+
+/// Whether the error's outermost mark is a [snooze](Marked::snooze).
+pub(crate) fn is_snooze(error: &(dyn Error + 'static)) -> bool {
+    let mark = links(error).find_map(Mark::from_link);
+    mark.is_some_and(|mark| mark.says == Some(Says::Snoozed))
 }
 
 impl fmt::Debug for Mark {

@@ -115,7 +115,11 @@ impl Trace {
 
     pub(crate) fn body_failed(&mut self, error: BodyError) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        self.end(Ending::Failed, Some(ErrorFields::from_body(error)));
+        if error.is_snooze {
+            self.end(Ending::Snoozed, None);
+        } else {
+            self.end(Ending::Failed, Some(ErrorFields::from_body(error)));
+        }
     }
 
     /// Ends the trace without recording metrics or logs. The message was started before the previous message of its key

@@ -67,7 +67,7 @@ impl Log {
             let consumer = self.names.get(..self.key_at).filter(|name| !name.is_empty());
             let key = self.names.get(self.key_at..).filter(|name| !name.is_empty());
             self.span.in_scope(|| failed(consumer, key, failure, self.is_detail));
-        } else if ending != Ending::Processed {
+        } else if !matches!(ending, Ending::Processed | Ending::Snoozed) {
             tracing::debug!(target: "idem", parent: &self.span, "{outcome} delivery: an earlier one has committed");
         }
     }

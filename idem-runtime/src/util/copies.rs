@@ -7,7 +7,7 @@
 pub struct FirstCopy {
     /// The row's id.
     pub position: i64,
-    /// Whether it waits because its handler has failed, or has met an outage.
+    /// Whether it waits because its handler has failed, has met an outage, or has snoozed.
     pub has_failed: bool,
     /// Whether its handler last failed because a query found no row.
     pub is_row_missing: bool,

@@ -22,7 +22,7 @@ use crate::verdict::received::Received;
 /// The classification of a failure, which can be kept after the error itself is dropped.
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Failure {
-    /// `Failed`, `InFlight`, `Early`, `Outage` or `Permanent`. The circuit breaker may change `Failed`.
+    /// `Failed`, `InFlight`, `Early`, `Outage`, `Snoozed` or `Permanent`. The circuit breaker may change `Failed`.
     pub(crate) reason: Reason,
     pub(crate) symptom: Symptom,
     /// The delay that the error asks for.
@@ -78,7 +78,7 @@ impl Failure {
         // Find out what the error shows about the external service. The circuit breaker needs that.
         let says = mark.and_then(|mark| mark.says);
         let is_declined = matches!(library, Some(Error::EffectFailed { is_declined: true, .. }));
-        let symptom = if is_declined || says == Some(Says::Declined) {
+        let symptom = if is_declined || matches!(says, Some(Says::Declined | Says::Snoozed)) {
             Symptom::Declined
         } else if says == Some(Says::Panicked) {
             Symptom::Panicked
@@ -94,6 +94,7 @@ impl Failure {
 
         // Unless the failure is excused, the policy's rule decides. Without a rule, the error itself does.
         let reason = excuse.unwrap_or_else(|| match rule {
+            _ if says == Some(Says::Snoozed) && policy.has_inbox => Reason::Snoozed,
             Some(Rule::GiveUp) => Reason::Permanent,
             None if !is_transient(error) => Reason::Permanent,
             // A provider's refusal or a panic counts as an attempt, even if one of the user's rules calls the error an
@@ -108,7 +109,7 @@ impl Failure {
             reason,
             symptom,
             after: match rule {
-                Some(Rule::RetryAfter(after)) => Some(after),
+                Some(Rule::RetryAfter(after)) if reason != Reason::Snoozed => Some(after),
                 _ => mark.and_then(|mark| mark.retry_after),
             },
             text: group::describe_failure(error),

@@ -62,7 +62,7 @@ impl Policy {
             // The delivery only has to wait for an external call that is still running. The broker counts it all the
             // same, so tell the breaker to leave it out of this message's attempts.
             (Reason::InFlight, _) if failure.after.is_some() => self.breaker.excuse(consumer, message, now),
-            // The message conflicted with another delivery, or came before an earlier version. Neither is its fault.
+            // The message conflicted with another delivery, came before an earlier version, or has snoozed.
             _ => {}
         }
         charge

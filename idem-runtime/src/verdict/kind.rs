@@ -63,6 +63,8 @@ pub enum Reason {
     /// The message failed, and only other messages can show whether an [outage](crate::failures::Outage) is the cause.
     /// Return it to the broker, and keep fetching. This does not count as an attempt.
     Undecided,
+    /// The handler has [asked to wait](crate::error::Marked::snooze). This does not count as an attempt.
+    Snoozed,
 }
 
 impl Reason {
@@ -78,6 +80,7 @@ impl Reason {
             Self::Exhausted => "exhausted",
             Self::TooOld => "too_old",
             Self::Undecided => "undecided",
+            Self::Snoozed => "snoozed",
         }
     }
 }

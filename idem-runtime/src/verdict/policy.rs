@@ -103,6 +103,8 @@ pub struct Policy {
     rules: Vec<FindRule>,
     is_patient: bool,
     pub(crate) retries_unmarked: bool,
+    /// Whether retries wait in the inbox, where a message can snooze.
+    pub(crate) has_inbox: bool,
     pub(crate) on_new_group: Option<Arc<NewGroupHook>>,
     pub(crate) breaker: Arc<Breaker>,
 }
@@ -147,6 +149,7 @@ impl Policy {
             rules: Vec::new(),
             is_patient: false,
             retries_unmarked: false,
+            has_inbox: false,
             on_new_group: None,
             breaker: Arc::default(),
         }
@@ -320,7 +323,8 @@ impl Policy {
 
     /// Adapts the policy to a consumer whose retries wait in the inbox.
     #[doc(hidden)]
-    pub fn for_inbox(self) -> Self {
+    pub fn for_inbox(mut self) -> Self {
+        self.has_inbox = true;
         self.with_patience().retry_unmarked_errors()
     }
 

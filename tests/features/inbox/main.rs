@@ -41,6 +41,7 @@ mod postgres {
     mod settings;
     mod short_form;
     mod slow_handlers;
+    mod snoozes;
     mod timers;
     mod trips;
     mod unmarked;
@@ -76,6 +77,7 @@ mod mysql {
     mod settings;
     mod short_form;
     mod slow_handlers;
+    mod snoozes;
     mod timers;
     mod trips;
     mod unmarked;
@@ -108,6 +110,7 @@ mod sqlite {
     mod senders;
     mod settings;
     mod short_form;
+    mod snoozes;
     mod timers;
     mod unmarked;
     mod waits;

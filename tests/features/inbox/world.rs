@@ -29,6 +29,8 @@ pub(super) enum Fault {
     Permanent,
     /// A failure that asks for an hour's delay.
     Later,
+    /// The handler snoozes for this time.
+    Snooze(Duration),
     /// The handler waits until the fault is gone.
     Hang,
     /// The handler takes 300 ms.
@@ -88,6 +90,7 @@ impl Script {
             Some(Fault::RateLimited) => return Err(Marked::outage("429").retry_after(Duration::from_secs(25)).into()),
             Some(Fault::Permanent) => return Err(Marked::permanent("no mailbox for ann@example.com").into()),
             Some(Fault::Later) => return Err(Marked::transient("not yet").retry_after(Duration::from_hours(1)).into()),
+            Some(Fault::Snooze(delay)) => return Err(Marked::snooze("not ready", delay).into()),
             Some(Fault::Needs(query)) => drop(sqlx::query(query).fetch_one(&mut **tx).await?),
             Some(Fault::Slow) => tokio::time::sleep(Duration::from_millis(300)).await,
             Some(Fault::Panic) => panic!("no price for {call}"),

@@ -454,7 +454,9 @@ impl<DB: Backend> Attempt<DB> {
                 given_up.map_or(Ok(overtaken), Err)
             }
             // Store the error for operators, except under the testing kit, which would not clean that row up.
-            verdict @ Verdict::Redeliver { after, .. } if !failpoints::is_watched() => {
+            verdict @ Verdict::Redeliver { after, reason }
+                if reason != Reason::Snoozed && !failpoints::is_watched() =>
+            {
                 let storing_error =
                     last_error::write(&mut guard, message.identity(), &self.received, &failure.text, after);
                 Box::pin(storing_error).await.ok();

@@ -42,6 +42,8 @@ pub enum State {
     InFlight,
     /// It was written while the database's clock was ahead, and waits until the clock gets there again.
     Postdated,
+    /// Its handler has [asked to wait](crate::error::Marked::snooze).
+    Snoozed,
 }
 
 impl State {
@@ -56,6 +58,7 @@ impl State {
         Self::Early,
         Self::InFlight,
         Self::Postdated,
+        Self::Snoozed,
     ];
 
     /// The variant's name in snake case.
@@ -71,6 +74,7 @@ impl State {
             Self::Early => "early",
             Self::InFlight => "in_flight",
             Self::Postdated => "postdated",
+            Self::Snoozed => "snoozed",
         }
     }
 
@@ -215,6 +219,8 @@ pub struct Group {
     pub overdue: Duration,
     /// Whether a [limited](Filter::reading_at_most) count has stopped early. There may then be more, and older ones.
     pub may_be_more: bool,
+    /// Whether one of them has last waited in the state [`State::Snoozed`], even if it is due or running now.
+    pub has_snoozed: bool,
 }
 
 impl Group {
@@ -225,8 +231,9 @@ impl Group {
     pub(super) fn select_from(sql: &Syntax, table: &str, is_cut: &str, condition: &str) -> String {
         let now = sql.now;
         format!(
-            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at), max(is_cut) \
-             FROM (SELECT queue, handler, waits_from, due_at, {is_cut} AS is_cut, {} AS present \
+            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at), max(is_cut), \
+               max(CASE WHEN state = 'snoozed' THEN 1 ELSE 0 END) \
+             FROM (SELECT queue, handler, state, waits_from, due_at, {is_cut} AS is_cut, {} AS present \
                FROM {table} WHERE {condition}) AS i \
              GROUP BY queue, handler, present ORDER BY queue, handler, present",
             State::expression(sql)
@@ -242,6 +249,7 @@ impl Group {
             oldest: span(row.number(4)?),
             overdue: span(row.number(5)?),
             may_be_more: row.number(6)? != 0,
+            has_snoozed: row.number(7)? != 0,
         })
     }
 }

@@ -1,0 +1,85 @@
+//! Jobs that ask to wait.
+
+use std::time::Duration;
+
+use idem::error::Marked;
+use idem::failures::Reason;
+use idem::inbox::State as Waits;
+use idem::{Received, Verdict};
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id};
+use idem_tests::consuming::until;
+
+use super::world::{Fault, Running, World, book, numbered};
+
+#[tokio::test]
+async fn p15_a_job_that_snoozes_uses_no_attempt_logs_no_failure_and_keeps_its_place_in_its_key() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    // With only one subscriber, another test's thread could disable the events for all.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+    let _logging = tracing::subscriber::set_default(subscriber.finish());
+
+    for world in World::both().await {
+        world.script.fail("book k/0", Fault::Snooze(Duration::from_millis(10)));
+        world.send("book", ["k/0", "k/1"]).await;
+        world.send("end", ["k/2"]).await;
+        let running = Running::start(world.service(world.three_handlers()));
+        // The handler has five attempts.
+        world.until_called("book k/0", 12).await;
+        assert!(running.monitor.health().is_healthy());
+        assert!(world.entries().await.iter().all(|entry| entry.attempt == 1));
+
+        world.script.fix();
+        world.finish([running]).await;
+        assert_eq!(world.applied("").await, ["book k/0", "book k/1", "end k/2"]);
+    }
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    assert!(log.contains("the service has stopped"), "{log}");
+    assert!(!log.contains("failed") && !log.contains("outage"), "{log}");
+}
+
+#[tokio::test]
+async fn p22_many_snoozing_jobs_do_not_slow_their_handler_down() {
+    let world = World::new().await;
+    world
+        .script
+        .fail("book waiting", Fault::Snooze(Duration::from_hours(1)));
+    let waiting = numbered("waiting-", 30);
+    world.send("book", &waiting).await;
+    let running = world.start();
+    until("all to snooze", async || {
+        let entries = world.entries().await;
+        entries.len() == 30 && entries.iter().all(|entry| entry.state == Waits::Snoozed)
+    })
+    .await;
+    assert_eq!(world.entries().await[0].error.as_deref(), Some("not ready"));
+
+    world.send("book", numbered("ready-", 10)).await;
+    world.until_applied("book ready", 10).await;
+    assert!(running.monitor.health().is_healthy());
+    running.stop().await;
+    assert_eq!(world.script.count("book"), 40);
+}
+
+#[tokio::test]
+async fn p15_without_an_inbox_a_snooze_counts_as_a_decline_with_its_delay() {
+    let after = Duration::from_secs(7);
+    let result: Result<(), _> = Err(Marked::snooze("not ready", after));
+    let reason = Reason::Failed;
+    assert_eq!(
+        Received::new("{}").verdict(&result),
+        Verdict::Redeliver { after, reason }
+    );
+
+    let mut world = World::new().await;
+    let broker = InMemory::new();
+    world.broker = Some(broker.clone());
+    world.script.fail("book", Fault::Snooze(Duration::from_millis(10)));
+    world.send("book", ["a"]).await;
+    let routes = Consumer::new("billing", broker, Id::Producer).on("book", book);
+    let running = Running::start(world.service(routes).waive("wait-in-inbox"));
+    until("the dead letter", async || world.letters().await.len() == 1).await;
+    running.stop().await;
+    assert_eq!(world.script.count("book"), 5);
+}
