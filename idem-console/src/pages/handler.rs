@@ -28,6 +28,13 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         ));
     }
 
+    // Its messages may wait for other handlers, so their causes depend on the whole inbox.
+    let mut causes = behind::Causes::default();
+    if status.inbox.iter().any(behind::is_long) {
+        let groups = crate::summary::waiting::first_rows().groups(&app.pool).await?;
+        causes = behind::Causes::read(&app.pool, &groups).await?;
+    }
+
     let concerns = Concern::of_handler(&replicas, handler);
     let title = html! {
         (name(handler))
@@ -46,7 +53,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             }
             (figures(&status))
             div.columns {
-                div { (running(visit, &status)) (waiting(visit, &replicas, handler, &status)) (errors(visit, &status)) }
+                div { (running(visit, &status)) (waiting(visit, &replicas, handler, &status, &causes)) (errors(visit, &status)) }
                 div { (routes(visit, &replicas, handler, &status)) (schedules::card(&status.schedules)) (settings(&status)) }
             }
         }
@@ -93,7 +100,13 @@ fn running(visit: &Visit, status: &HandlerStatus) -> Markup {
     }
 }
 
-fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerStatus) -> Markup {
+fn waiting(
+    visit: &Visit,
+    replicas: &Replicas,
+    handler: &str,
+    status: &HandlerStatus,
+    causes: &behind::Causes,
+) -> Markup {
     html! {
         section.card id="waiting" {
             h2 { "Waiting" }
@@ -110,8 +123,9 @@ fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSt
                         div.main {
                             a.title href=(visit.url_with("/inbox", &filter)) { (at_least(group.messages, group.may_be_more, "message")) " in the inbox" }
                             @if !group.oldest.is_zero() { p.faint.small { "the oldest for " (duration(group.oldest)) } }
-                            @if behind::is_long(group) && !behind::is_meant_to_wait(replicas, &group.queue, handler) {
-                                p.small { (badge(Tone::Warn, "needs attention")) " " (behind::NEXT_STEP) }
+                            @let is_meant = behind::is_meant_to_wait(replicas, &group.queue, handler);
+                            @if let Some(next_step) = causes.next_step(replicas, group).filter(|_| !is_meant) {
+                                p.small { (badge(Tone::Warn, "needs attention")) " " (next_step) }
                             }
                         }
                         (state_badge(group.state))

@@ -60,6 +60,7 @@ pub(crate) struct Waiting {
     held_up: BTreeMap<(String, String), BTreeSet<String>>,
     /// For each queue, the types of the first messages that have long been behind, and name no handler yet.
     types_behind: BTreeMap<String, BTreeSet<String>>,
+    causes: behind::Causes,
 }
 
 impl Waiting {
@@ -107,6 +108,7 @@ impl Waiting {
         }
 
         Ok(Self {
+            causes: behind::Causes::read(pool, &groups).await?,
             groups,
             errors,
             held_up,
@@ -188,7 +190,7 @@ impl Waiting {
                     "`{whose}` has {messages} waiting behind earlier ones with the same key, the oldest for {}",
                     text::duration(group.oldest)
                 ),
-                behind::NEXT_STEP,
+                self.causes.next_step(replicas, group)?,
             ),
             State::Postdated => Concern::new(
                 "inbox_clock",

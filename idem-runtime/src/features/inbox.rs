@@ -10,6 +10,7 @@ mod counts;
 mod entry;
 mod ids;
 pub(crate) mod notifications;
+pub(crate) mod obstacles;
 pub(crate) mod order;
 pub(crate) mod queue;
 mod ranges;

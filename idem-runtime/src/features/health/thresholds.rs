@@ -21,6 +21,9 @@ pub const LAG: Duration = Duration::from_mins(5);
 /// Replaces [`OUTAGE`] while only messages fail that others have overtaken.
 pub const ISOLATED_OUTAGE: Duration = Duration::from_mins(10);
 
+/// A job that snoozes needs attention once it has held up another message for this long.
+pub const SNOOZE: Duration = Duration::from_hours(1);
+
 /// How long a deploy may take. Processes keep messages this long for a handler whose process has gone or is yet to come, and
 /// versions that differ for longer are reported.
 pub const DEPLOY: Duration = Duration::from_mins(10);

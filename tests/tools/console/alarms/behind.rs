@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use idem::error::Marked;
+use idem::inbox::Filter;
+use idem::operator::Actions;
 use idem::prelude::*;
+use idem::replicas::Replicas;
 use idem_console::Concern;
 use idem_tests::consuming::until;
 use sqlx::Postgres;
@@ -84,4 +87,66 @@ async fn p16_a_backlog_of_one_key_is_named_after_five_minutes_unless_its_handler
         named(&stage, service.rate_of(pay, 1, Duration::from_hours(1)), "").await,
         []
     );
+}
+
+#[idempotent(key = "id", consumer = "downloads", attempts = 3, retain = "forever")]
+async fn download(_: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+    Err(Marked::snooze("not ready", Duration::from_hours(2)).into())
+}
+
+/// Sends a download with a payment behind it, and another with a timer behind it. Waits until both are held up.
+async fn hold_up_a_payment_and_a_timer(stage: &Stage) {
+    let download = || Event::new("download", &());
+    let payment = || Event::new("pay", &());
+    let messages = [
+        ("d-1", download().key("ann")),
+        ("p-1", payment().key("ann")),
+        ("d-2", download().key("bob")),
+        ("p-2", payment().key("bob").delay(Duration::ZERO)),
+    ];
+    let mut tx = idem::begin(&stage.pool).await.unwrap();
+    let inbox = Inbox::new(&stage.pool, "jobs");
+    inbox.send_all(&mut tx, messages).await.unwrap();
+    tx.commit().await.unwrap();
+
+    // Keep both from looking again, during which they would not be behind.
+    until("both to be held up", async || {
+        let postpone = "UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE error LIKE 'waits for%' AND owner = 0";
+        sqlx::raw_sql(postpone).execute(&stage.pool).await.unwrap();
+        let entries = Filter::all().list(&stage.pool, 10).await.unwrap();
+        entries.iter().filter(|entry| entry.held_up_by.is_some()).count() == 2
+    })
+    .await;
+}
+
+async fn named_after_more_minutes(stage: &Stage, minutes: i64) -> Vec<Concern> {
+    let backdate = sqlx::query("UPDATE idem_inbox SET waits_from = waits_from - $1").bind(minutes * 60_000);
+    backdate.execute(&stage.pool).await.unwrap();
+    let mut concerns = stage.concerns().await;
+    concerns.retain(|concern| concern.kind == "inbox_lag");
+    concerns
+}
+
+#[tokio::test]
+async fn p16_messages_behind_a_snooze_are_named_after_an_hour_and_those_behind_a_pause_never() {
+    let stage = Stage::new().await;
+    let consumer = Inbox::new(&stage.pool, "jobs").consumer();
+    let service = stage.service(consumer.on("download", download).on("pay", pay));
+    run(service, async |monitor| {
+        hold_up_a_payment_and_a_timer(&stage).await;
+        assert_eq!(named_after_more_minutes(&stage, 50).await, []);
+        let found = named_after_more_minutes(&stage, 11).await;
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(
+            found.iter().all(|one| one.next_step.contains("keeps snoozing")),
+            "{found:?}"
+        );
+
+        let process = &Replicas::read(&stage.pool).await.unwrap().processes[0];
+        let actions = Actions::new(&stage.pool, "tests");
+        actions.pause_handler(&process.service, "downloads", "").await.unwrap();
+        assert_eq!(named_after_more_minutes(&stage, 600).await, []);
+        assert!(monitor.health().is_healthy());
+    })
+    .await;
 }
