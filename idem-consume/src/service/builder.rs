@@ -135,6 +135,8 @@ pub(super) struct ScheduleSettings {
     pub(super) kind: String,
     pub(super) cron: String,
     pub(super) skips_if_busy: bool,
+    /// How many of the ticks that are due at once get a message.
+    pub(super) most_ticks: usize,
 }
 
 /// Who sends the events that handlers publish: nobody, another program, or this service's relay.

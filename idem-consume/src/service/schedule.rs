@@ -27,7 +27,7 @@ use crate::service::lifecycle::{Loop, LoopError, Stop};
 use crate::service::replica::activity::milliseconds;
 use crate::service::routes::Routes;
 use crate::service::schedule::edits::LONGEST_SLEEP;
-use crate::service::schedule::times::Times;
+use crate::service::schedule::times::{MOST_TICKS, Times};
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Adds a message of this type to the service's inbox at each tick of a cron expression, such as `0 3 * * *`. A sixth
@@ -36,7 +36,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// country changes its rules, `cargo update` brings the new ones.
     ///
     /// All processes together make one message for each tick, by the database's clock. After downtime, only the latest
-    /// missed tick gets one. The payload is the tick's time as a JSON string in RFC 3339, and the id is `TYPE@TIME`. The
+    /// missed tick gets one, and the log says how many were left out; see also
+    /// [`schedule_with_backfill`](Self::schedule_with_backfill). The payload is the tick's time as a JSON string in RFC 3339, and the id is `TYPE@TIME`. The
     /// type is also the key, so a run waits for the one before it.
     ///
     /// If a tick comes while an earlier one is unfinished, the service logs a warning, and its health has a
@@ -79,6 +80,7 @@ impl<DB: Backend, S> Service<DB, S> {
             kind: kind.into(),
             cron: cron.into(),
             skips_if_busy: false,
+            most_ticks: 1,
         })
     }
 
@@ -89,6 +91,30 @@ impl<DB: Backend, S> Service<DB, S> {
             kind: kind.into(),
             cron: cron.into(),
             skips_if_busy: true,
+            most_ticks: 1,
+        })
+    }
+
+    /// Like [`schedule`](Self::schedule), but after downtime it sends each missed tick, the oldest first. If more than
+    /// `limit` are due, it sends the latest `limit` of them, and logs how many it has left out.
+    ///
+    /// A new schedule has no missed ticks. If a type has several expressions, each makes up for its own ticks separately.
+    ///
+    /// The service does not start unless `limit` is between 1 and 10,000.
+    ///
+    /// ```
+    /// use idem::prelude::*;
+    ///
+    /// fn report_on_each_day(service: Service<Postgres>) -> Service<Postgres> {
+    ///     service.schedule_with_backfill("daily.report", "0 3 * * *", 30)
+    /// }
+    /// ```
+    pub fn schedule_with_backfill(self, kind: impl Into<String>, cron: impl Into<String>, limit: usize) -> Self {
+        self.add_schedule(ScheduleSettings {
+            kind: kind.into(),
+            cron: cron.into(),
+            skips_if_busy: false,
+            most_ticks: limit,
         })
     }
 
@@ -108,6 +134,7 @@ pub(super) struct Schedule<DB: Backend> {
     current: Vec<String>,
     times: Times,
     skips_if_busy: bool,
+    most_ticks: usize,
     /// Set while the handlers are behind the schedule: a tick's message is still in the inbox although the next tick is
     /// due.
     delay: watch::Sender<Option<Condition>>,
@@ -148,6 +175,12 @@ impl<DB: Backend> Schedule<DB> {
                 "{error}; write it as in `0 3 * * *` or `CRON_TZ=Europe/Berlin 0 3 * * *`"
             ))
         })?;
+        if !(1..=MOST_TICKS).contains(&own.most_ticks) {
+            let limit = own.most_ticks;
+            return Err(refuse(format!(
+                "its limit is {limit} ticks; choose one from 1 to {MOST_TICKS}"
+            )));
+        }
         let mut inboxes = routes
             .iter()
             .filter(|candidate| candidate.reader.system == INBOX && candidate.has_route(kind));
@@ -169,6 +202,7 @@ impl<DB: Backend> Schedule<DB> {
             current: all.iter().filter(|other| other.kind == *kind).map(stored).collect(),
             times,
             skips_if_busy: own.skips_if_busy,
+            most_ticks: own.most_ticks,
             delay: watch::Sender::new(None),
             stall: watch::Sender::new(None),
             reported: watch::Sender::new(reported),
@@ -196,7 +230,7 @@ impl<DB: Backend> Schedule<DB> {
         )?)
     }
 
-    /// Adds the message of a tick that is due, and returns how long to sleep: until the next tick, or not at all if one
+    /// Adds the messages of the ticks that are due, and returns how long to sleep: until the next tick, or not at all if one
     /// was due.
     async fn tick(&self) -> Result<Duration, BoxedError> {
         // Read the database's clock and the stored ticks. Ticks up to `last` are already dealt with.
@@ -216,13 +250,16 @@ impl<DB: Backend> Schedule<DB> {
         self.report_delay(&ticks);
         self.report_ticks(last, next.as_ref().ok().copied());
 
-        // Only the latest due tick gets a message. `schedule_unless_busy` skips even that while an earlier one is
+        // Only the latest due ticks get messages. `schedule_unless_busy` skips even those while an earlier one is
         // unfinished.
-        if let Some(tick) = self.times.due(last, now)? {
-            if self.skips(&ticks) {
-                self.queue.skip_ticks(&name, tick.try_into()?).await?;
-            } else {
-                self.queue.tick(&name, tick.try_into()?, self.message(tick)?).await?;
+        let due = self.times.latest(last, now, self.most_ticks)?;
+        if let (Some(&first), Some(&latest)) = (due.first(), due.last()) {
+            let mut messages = Vec::new();
+            for tick in due.into_iter().filter(|_| !self.skips(&ticks)) {
+                messages.push(self.message(tick.try_into()?)?);
+            }
+            if self.queue.tick(&name, first..=latest, messages).await? {
+                self.log_missed_ticks(last, first)?;
             }
             return Ok(Duration::ZERO);
         }
@@ -232,6 +269,18 @@ impl<DB: Backend> Schedule<DB> {
             self.queue.skip_ticks(&self.name_with(cron), tick).await?;
         }
         Ok(next?.duration_since(now).unwrap_or_default())
+    }
+
+    /// Logs the ticks between these two times, which get no message.
+    fn log_missed_ticks(&self, last: SystemTime, first_due: SystemTime) -> Result<(), BoxedError> {
+        let missed = self.times.count_between(last, first_due);
+        if missed > 0 {
+            let part = self.name();
+            let may_be_more = missed == MOST_TICKS;
+            let first = Timestamp::try_from(self.times.next(last)?)?.to_string();
+            announce!(WARN, "a schedule has missed ticks", part, missed, may_be_more, first);
+        }
+        Ok(())
     }
 
     fn skips(&self, ticks: &Ticks) -> bool {
@@ -257,9 +306,10 @@ impl<DB: Backend> Schedule<DB> {
 
     /// Notes in the health whether the handlers are behind the schedule, and logs a warning when they fall behind.
     fn report_delay(&self, ticks: &Ticks) {
-        // The handlers are behind if a tick's message is still in the inbox when the following tick is due.
-        let delay = unfinished(ticks).and_then(|tick| {
-            let next = self.times.next(tick.try_into().ok()?).ok()?;
+        // The handlers are behind if a tick's message is still in the inbox when the following tick is due. For a tick
+        // that was made up for, that is the first one after it was sent.
+        let delay = unfinished(ticks).and_then(|(tick, sent)| {
+            let next = self.times.next(sent.max(tick.try_into().ok()?)).ok()?;
             if next > ticks.now {
                 return None;
             }
@@ -284,10 +334,11 @@ impl<DB: Backend> Schedule<DB> {
     }
 }
 
-/// The oldest tick that is still in the inbox.
-fn unfinished(ticks: &Ticks) -> Option<Timestamp> {
-    let (_, time) = ticks.unfinished.as_ref()?.rsplit_once('@')?;
-    time.parse().ok()
+/// The oldest tick that is still in the inbox, and when its message was sent.
+fn unfinished(ticks: &Ticks) -> Option<(Timestamp, SystemTime)> {
+    let (id, sent) = ticks.unfinished.as_ref()?;
+    let (_, time) = id.rsplit_once('@')?;
+    Some((time.parse().ok()?, *sent))
 }
 
 /// Returns the error's text for a last tick that lies in the future. The schedule does not reset itself, because only

@@ -11,7 +11,7 @@ use idem_tests::consuming::until;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::Db;
-use super::world::{Fault, Running, Script, World, book, mail};
+use super::world::{Fault, Running, Script, World, book, mail, refusal};
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -206,6 +206,53 @@ async fn p17_an_edited_cron_schedule_catches_up_only_on_ticks_missed_during_the_
     until("the former expression to pass its tick", is_passed).await;
     running.stop().await;
     assert_eq!(world.ticks_of("rolled-back").await, 0);
+}
+
+#[tokio::test]
+async fn p19_after_downtime_a_schedule_sends_its_missed_ticks_up_to_its_limit_and_logs_the_rest() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    // With only one subscriber, another test's thread could disable the event for all.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let subscriber = tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(log.reopen().unwrap());
+    let _logging = tracing::subscriber::set_default(subscriber.finish());
+
+    let world = World::new().await;
+    let latest = this_minute() - HOUR;
+    let cron = daily(latest);
+    for (kind, days) in [("all", 1200), ("some", 9), ("plain", 9)] {
+        let last = latest - days * DAY;
+        world.store_schedule(kind, &cron, last, last).await;
+    }
+    let service = || {
+        let service = world.idle_service().schedule("plain", &cron);
+        let service = service.schedule_with_backfill("all", &cron, 2000);
+        let service = service.schedule_with_backfill("some", &cron, 3);
+        service.schedule_with_backfill("new", &cron, 3)
+    };
+    let replicas = [(); 2].map(|()| Running::start(service()));
+    for (kind, expected) in [("all", 1200), ("some", 3), ("plain", 1), ("new", 0)] {
+        until(kind, async || world.last_tick(kind, &cron).await >= latest).await;
+        assert_eq!(world.ticks_of(kind).await, expected, "{kind}");
+    }
+    let read_log = || std::fs::read_to_string(log.path()).unwrap();
+    until("the log", async || read_log().matches("has missed ticks").count() >= 2).await;
+    for running in replicas {
+        running.stop().await;
+    }
+
+    let entries = world.entries().await;
+    let ids = |kind| Vec::from_iter(entries.iter().filter_map(|entry| entry.id.strip_prefix(kind)));
+    assert!(ids("all@").is_sorted());
+    assert_eq!(ids("some@"), ids("all@")[1197..]);
+    let log = read_log();
+    assert_eq!(log.matches("has missed ticks").count(), 2, "{log}");
+    assert!(log.contains("missed=6") && log.contains("missed=8"), "{log}");
+    assert!(!log.contains("faster than its handler"), "{log}");
+
+    let error = refusal(world.idle_service().schedule_with_backfill("none", &cron, 0)).await;
+    assert!(error.contains("from 1 to 10000"), "{error}");
 }
 
 /// With `schedule_unless_busy`, they are skipped instead.

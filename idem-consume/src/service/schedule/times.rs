@@ -1,6 +1,6 @@
 //! The times of a cron expression in its time zone.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use croner::Cron;
 use croner::errors::CronError;
@@ -9,6 +9,9 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::error::BoxedError;
+
+/// The most ticks that are made up for, or counted as missed. Each costs a search in the calendar.
+pub(super) const MOST_TICKS: usize = 10_000;
 
 pub(super) struct Times {
     cron: Cron,
@@ -55,6 +58,27 @@ impl Times {
         let latest = self.cron.find_previous_occurrence(&self.zoned(now)?, true)?.timestamp();
         Ok(Some(latest.max(first.try_into()?)))
     }
+
+    /// The latest `most` of the ticks after `last` that have come by `now`, the oldest first.
+    pub(super) fn latest(&self, last: SystemTime, now: SystemTime, most: usize) -> Result<Vec<SystemTime>, BoxedError> {
+        let mut ticks = Vec::new();
+        let mut until = now;
+        while ticks.len() < most
+            && let Some(tick) = self.due(last, until)?
+        {
+            let tick = SystemTime::try_from(tick)?;
+            ticks.push(tick);
+            until = tick - Duration::from_secs(1);
+        }
+        ticks.reverse();
+        Ok(ticks)
+    }
+
+    /// Counts the ticks between these two times, up to [`MOST_TICKS`].
+    pub(super) fn count_between(&self, after: SystemTime, before: SystemTime) -> usize {
+        let ticks = std::iter::successors(self.next(after).ok(), |tick| self.next(*tick).ok());
+        ticks.take_while(|tick| *tick < before).take(MOST_TICKS).count()
+    }
 }
 
 #[cfg(test)]
@@ -85,6 +109,25 @@ mod tests {
         assert_eq!(due("0 3 * * *", last, "2030-01-02T02:59:59.999Z")?, None);
         for now in ["2030-01-09T03:00:00.001Z", "2030-01-10T02:00:00Z"] {
             assert_eq!(due("0 3 * * *", last, now)?.as_deref(), Some("2030-01-09T03:00:00Z"));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn ticks_are_made_up_for_exactly_as_they_would_have_come_across_daylight_saving_time() -> Result<(), BoxedError> {
+        for cron in ["30 2 * * *", "0 2,14 * * *", "0 1-2 * * *", "*/20 * * * *"] {
+            for start in ["2030-03-29T00:00:00Z", "2030-10-25T00:00:00Z"] {
+                let times = Times::parse(&format!("CRON_TZ=Europe/Berlin {cron}"))?;
+                let last = SystemTime::try_from(start.parse::<Timestamp>()?)?;
+                let now = last + Duration::from_hours(100);
+                let all = std::iter::successors(times.next(last).ok(), |tick| times.next(*tick).ok());
+                let all: Vec<SystemTime> = all.take_while(|tick| *tick <= now).collect();
+                assert_eq!(times.latest(last, now, MOST_TICKS)?, all, "{cron} from {start}");
+
+                let latest = times.latest(last, now, 3)?;
+                assert_eq!(latest, all[all.len() - 3..]);
+                assert_eq!(times.count_between(last, latest[0]), all.len() - 3);
+            }
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Remembers the last *tick* of each cron schedule, the last time at which it fired, and adds one message to the inbox
 //! for each tick.
 
+use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use crate::backend::Backend;
@@ -8,7 +9,7 @@ use crate::backend::route::tenant_of;
 use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::features::inbox::announcements::wake;
-use crate::features::inbox::queue::Queue;
+use crate::features::inbox::queue::{MOST_ROWS, Queue};
 use crate::features::inbox::row::NewRow;
 use crate::features::inbox::statements::run;
 use crate::message::tombstone::time_of;
@@ -21,8 +22,8 @@ pub struct Ticks {
     pub now: SystemTime,
     /// Each expression that the type has, or has had.
     pub expressions: Vec<Expression>,
-    /// The id of the oldest tick that is still in the inbox.
-    pub unfinished: Option<String>,
+    /// The id of the oldest tick that is still in the inbox, and when its message was sent.
+    pub unfinished: Option<(String, SystemTime)>,
 }
 
 /// The progress of one cron expression. Earlier releases use the same row, but know only `last`.
@@ -47,13 +48,16 @@ impl<DB: Backend> Queue<DB> {
         // Select the database's time, and the oldest scheduled message of this type that is still in the inbox. Such a
         // message's id is its type, an `@` and its time, which starts with the year. So all those ids sort between `@2`
         // and `@3`.
-        let head = format!(
-            "SELECT {}, (SELECT message_id FROM idem_inbox WHERE message_id > {} AND message_id < {} AND {} \
-               AND state <> 'delayed' ORDER BY message_id LIMIT 1)",
-            sql.now,
+        let oldest = format!(
+            "FROM idem_inbox WHERE message_id > {} AND message_id < {} AND {} AND state <> 'delayed' \
+             ORDER BY message_id LIMIT 1",
             sql.text(&format!("{kind}@2")),
             sql.text(&format!("{kind}@3")),
             self.is_in_queue()
+        );
+        let head = format!(
+            "SELECT {}, (SELECT message_id {oldest}), (SELECT sent_at {oldest})",
+            sql.now
         );
 
         // Each cron expression has a row in `idem_leases`. Its `token` is the last tick, and its `ends_at` is when a
@@ -76,7 +80,7 @@ impl<DB: Backend> Queue<DB> {
             Ok(Ticks {
                 now: time_of(head.number(0)?),
                 expressions,
-                unfinished: head.optional_text(1)?,
+                unfinished: head.optional_text(1)?.zip(head.optional_number(2)?.map(time_of)),
             })
         };
         read().map_err(Error::at_inbox)
@@ -92,37 +96,51 @@ impl<DB: Backend> Queue<DB> {
             (sql.or_update)("name"),
             now = sql.now,
         );
-        let advance = self.advance(schedule, last);
+        let advance = self.advance(schedule, last..=last);
         run(&self.pool, &[format!("{advance}; {upsert}")]).await.map(drop)
     }
 
     /// Passes over the schedule's ticks up to this one, without a message.
     pub async fn skip_ticks(&self, schedule: &str, tick: SystemTime) -> Result<(), Error> {
-        run(&self.pool, &[self.advance(schedule, tick)]).await.map(drop)
+        run(&self.pool, &[self.advance(schedule, tick..=tick)]).await.map(drop)
     }
 
-    /// Adds the message of a tick, unless a message was already added for that tick or a later one.
-    pub async fn tick(&self, schedule: &str, tick: SystemTime, message: NewRow) -> Result<(), Error> {
-        let insert = self.insert(vec![message])?;
-        let advance = self.advance(schedule, tick);
+    /// Adds these messages for a range of ticks, unless its first tick or a later one was already dealt with. Returns
+    /// whether it did.
+    pub async fn tick(
+        &self,
+        schedule: &str,
+        ticks: RangeInclusive<SystemTime>,
+        messages: Vec<NewRow>,
+    ) -> Result<bool, Error> {
+        let inserts = messages.chunks(MOST_ROWS).map(|rows| self.insert(rows.to_vec()));
+        let inserts = inserts.collect::<Result<Vec<_>, _>>()?;
+        let advance = self.advance(schedule, ticks);
         let mut tx = Transaction::begin_brief(&self.pool).await?;
         let ticked = async {
-            if DB::query(tx.connection(), advance).await?.changed > 0 {
+            if DB::query(tx.connection(), advance).await?.changed == 0 {
+                return Ok(false);
+            }
+            for insert in inserts {
                 DB::run_bound(tx.connection(), insert).await?;
             }
-            Ok(())
+            Ok(true)
         };
         let ticked = ticked.await;
-        tx.end(ticked, Error::at_inbox).await?;
+        let has_ticked = tx.end(ticked, Error::at_inbox).await?;
         wake(tenant_of(&self.pool).as_ref());
-        Ok(())
+        Ok(has_ticked)
     }
 
-    /// Returns an UPDATE that records `tick` as the schedule's last, and matches only if the recorded tick is earlier.
-    fn advance(&self, schedule: &str, tick: SystemTime) -> String {
+    /// Returns an UPDATE that records the last of these ticks, and matches only if the recorded one is before the first.
+    fn advance(&self, schedule: &str, ticks: RangeInclusive<SystemTime>) -> String {
         let name = DB::SYNTAX.text(&self.schedule(schedule));
-        let tick = milliseconds(tick);
-        format!("UPDATE idem_leases SET token = {tick} WHERE name = {name} AND token < {tick}")
+        let (first, last) = ticks.into_inner();
+        format!(
+            "UPDATE idem_leases SET token = {} WHERE name = {name} AND token < {}",
+            milliseconds(last),
+            milliseconds(first)
+        )
     }
 
     /// The name of the schedule's row.
