@@ -13,6 +13,7 @@ pub mod decode;
 pub(crate) mod finding;
 pub mod observe;
 pub(crate) mod queue_name;
+pub(crate) mod rate;
 pub(crate) mod sqlx_internals;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

@@ -13,7 +13,7 @@ use crate::source::{assert_none, root, tree};
 #[rustfmt::skip]
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
-        "util/decode message util/sqlx_internals util/codes util/copies util/queue_name util/tls util/warn",
+        "util/decode message util/sqlx_internals util/codes util/copies util/queue_name util/rate util/tls util/warn",
         "util/backoff util/finding registry",
         "backend",
         "error",
@@ -62,8 +62,9 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-consume", &[
         "error log stop brokers/budget delivery/state",
         "health",
-        "delivery/decide delivery/history delivery/obstacle delivery/pace delivery/places delivery/result",
-        "delivery/error_run",
+        "delivery/decide delivery/history delivery/obstacle delivery/places delivery/rate delivery/result",
+        "delivery/shared_rate",
+        "delivery/error_run delivery/pace",
         "delivery/outages delivery/workload",
         "delivery/entrance delivery/lanes",
         "gather",

@@ -204,10 +204,18 @@ impl<DB: Backend> Delivery<'_, DB> {
             has_failed: self.has_failed(),
             is_first,
         };
+        let has_shared_rate = entrance.workload.as_deref().and_then(Workload::shared_rate).is_some();
+        let is_known = || self.shared.replicas().is_none_or(|all| all.is_known(Need::Unpaused));
         let entering = async {
-            let pass = self.shared.entrance.enter(entrance, entry).await;
-            self.until_known(Need::Unpaused).await;
-            pass
+            loop {
+                // A start within a shared rate cannot be saved up, or several calls would begin together after the wait.
+                let pass = self.shared.entrance.enter(entrance, entry).await;
+                let pass = Some(pass).filter(|_| !has_shared_rate || is_known());
+                self.until_known(Need::Unpaused).await;
+                if let Some(pass) = pass {
+                    return pass;
+                }
+            }
         };
         // A stop lets a message that has begun go through its other handlers too, unless those are busy.
         let pass = tokio::select! {

@@ -7,45 +7,23 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::Error;
-
-/// How late a timer may fire without delaying later calls. Otherwise timers would cap every rate at a thousand a second.
-const LATENESS: Duration = Duration::from_millis(2);
-
-/// At most this many starts in each period.
-#[derive(Clone, Copy)]
-pub(crate) struct Rate {
-    pub(crate) starts: u32,
-    pub(crate) period: Duration,
-}
+use crate::delivery::rate::LATENESS;
+use crate::delivery::shared_rate::SharedRate;
 
 pub(crate) struct Pace {
     /// The least time between two starts.
     pub(crate) spacing: Duration,
     /// Is held by the caller whose turn is next.
     queue: Mutex<()>,
+    /// Each caller that waits for its start has a receiver.
     next_start: watch::Sender<Instant>,
+    /// Set if other processes use the same rate.
+    pub(crate) shared: Option<SharedRate>,
 }
 
 /// One start within a rate. It holds the time until which that start keeps the next one waiting.
 #[derive(Clone, Copy)]
 pub(crate) struct PaceTurn(Instant);
-
-impl Rate {
-    /// Returns the least time between two starts. Fails if the rate cannot work.
-    pub(crate) fn spacing(self) -> Result<Duration, Error> {
-        if self.starts == 0 {
-            let what = "a `rate` of zero deliveries would never start one. To stop deliveries, call `pause()` on the \
-                control instead";
-            return Err(Error::Settings(what.to_owned()));
-        }
-        if self.period > Duration::from_hours(24 * 366) {
-            let what = "the period of a `rate` can be at most a year; give a shorter one";
-            return Err(Error::Settings(what.to_owned()));
-        }
-        Ok(self.period / self.starts)
-    }
-}
 
 impl Pace {
     pub(crate) fn new(spacing: Duration) -> Self {
@@ -53,7 +31,15 @@ impl Pace {
             spacing,
             queue: Mutex::default(),
             next_start: watch::Sender::new(Instant::now()),
+            shared: None,
         }
+    }
+
+    /// Creates the pace for a shared rate. `own_spacing` is that of a further rate for this process alone.
+    pub(crate) fn shared(shared: SharedRate, own_spacing: Duration) -> Self {
+        let mut pace = Self::new(own_spacing.max(shared.spacing));
+        pace.shared = Some(shared);
+        pace
     }
 
     pub(crate) fn next_start(&self) -> Instant {
@@ -81,25 +67,38 @@ impl Pace {
     /// A caller never keeps a place while it waits for the rate, nor its turn in the rate while it waits for a place. So
     /// a slow rate leaves the places to others, and a handler without a place leaves them the rate.
     async fn start<F: Future>(&self, enter: impl Fn() -> F) -> (F::Output, Option<PaceTurn>) {
+        let mut changes = self.next_start.subscribe();
         loop {
             let head_of_queue = self.queue.lock().await;
-            let mut changes = self.next_start.subscribe();
-            while !self.allows_start() {
+            loop {
                 let next_start = *changes.borrow_and_update();
+                if next_start <= Instant::now() {
+                    break;
+                }
                 timeout_at(next_start, changes.changed()).await.ok();
             }
-            let mut entering = pin!(enter());
-            if let Some(entered) = entering.as_mut().now_or_never() {
-                return (entered, Some(self.take_turn()));
-            }
 
-            drop(head_of_queue);
-            let entered = entering.await;
-            if let Ok(_head_of_queue) = self.queue.try_lock()
-                && self.allows_start()
+            let mut entering = pin!(enter());
+            let (entered, _head_of_queue) = if let Some(entered) = entering.as_mut().now_or_never() {
+                (entered, head_of_queue)
+            } else {
+                drop(head_of_queue);
+                let entered = entering.await;
+                match self.queue.try_lock() {
+                    Ok(head_of_queue) if self.allows_start() => (entered, head_of_queue),
+                    _ => continue,
+                }
+            };
+
+            // Ask for a shared rate only now, so that a turn does not run out while the call waits for a place.
+            let waiting = u32::try_from(self.next_start.receiver_count()).unwrap_or(u32::MAX);
+            if let Some(shared) = &self.shared
+                && let Err(next_try) = shared.admit(waiting).await
             {
-                return (entered, Some(self.take_turn()));
+                self.next_start.send_replace(next_try);
+                continue;
             }
+            return (entered, Some(self.take_turn()));
         }
     }
 

@@ -19,6 +19,7 @@ use crate::delivery::decide::{Pressure, QUICK_CALL};
 use crate::delivery::history::History;
 use crate::delivery::obstacle;
 use crate::delivery::pace::{Pace, PaceTurn};
+use crate::delivery::shared_rate::SharedRate;
 use crate::health::finding::Finding;
 use crate::health::status::Status;
 use crate::health::wait::{Source, Wait, Why, later};
@@ -71,8 +72,8 @@ pub(crate) struct Call {
 }
 
 impl Workload {
-    /// `limit` is the most calls at once, and `spacing` the least time between their starts.
-    pub(crate) fn new(declared: &'static Declared, limit: Option<usize>, spacing: Option<Duration>) -> Arc<Self> {
+    /// `limit` is the most calls at once, and `pace` spaces their starts.
+    pub(crate) fn new(declared: &'static Declared, limit: Option<usize>, pace: Option<Pace>) -> Arc<Self> {
         let state = State {
             calls: 0,
             running: VecDeque::new(),
@@ -88,7 +89,7 @@ impl Workload {
             declared,
             most_calls: limit,
             limit: limit.map(|calls| Arc::new(Semaphore::new(calls.min(Semaphore::MAX_PERMITS)))),
-            pace: spacing.map(Pace::new),
+            pace,
             lock_waits: LockWaits::default(),
             state: Mutex::new(state),
         })
@@ -114,7 +115,17 @@ impl Workload {
     pub(crate) fn is_at_rate(&self) -> bool {
         let Some(pace) = &self.pace else { return false };
         let state = self.state.lock();
-        state.waiting > 0 && state.interval <= 2 * pace.spacing && pace.next_start().elapsed() < MOMENT
+        let is_paced = state.interval <= 2 * pace.spacing && pace.next_start().elapsed() < MOMENT;
+        let takes_turns = self.refused_until().is_some_and(|until| until.elapsed() < 2 * MOMENT);
+        state.waiting > 0 && (is_paced || takes_turns)
+    }
+
+    pub(crate) fn shared_rate(&self) -> Option<&SharedRate> {
+        self.pace.as_ref()?.shared.as_ref()
+    }
+
+    fn refused_until(&self) -> Option<Instant> {
+        self.shared_rate()?.refused_until()
     }
 
     /// Whether a call that has not started has to wait for the handler's own limit or rate.
@@ -249,6 +260,7 @@ impl Workload {
         }
         let mut wait = Wait::of(self.declared, Why::Place, state.waiting_since);
         wait.until += self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.spacing);
+        wait.until = wait.until.max(self.refused_until().unwrap_or(wait.until));
         if !state.running.is_empty() {
             wait.why = Why::OwnCalls;
             wait.until = later(wait.until, timeout.unwrap_or_default());
@@ -332,7 +344,17 @@ impl Source for Workload {
             until: later(call.started, call.timeout.unwrap_or_default()),
             ..Wait::of(self.declared, Why::Call, call.started)
         };
-        self.state.lock().running.iter().map(describe).collect()
+        let state = self.state.lock();
+        let mut waits: Vec<Wait> = state.running.iter().map(describe).collect();
+        if let Some((since, error)) = self.shared_rate().and_then(SharedRate::lasting_failure)
+            && state.waiting > 0
+        {
+            waits.push(Wait {
+                error: format!("`{}` cannot ask for its shared rate: {error}", self.declared.name),
+                ..Wait::of(self.declared, Why::Fault, since)
+            });
+        }
+        waits
     }
 }
 

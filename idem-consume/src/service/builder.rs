@@ -57,7 +57,7 @@ use crate::service::server::{Listen, Served};
 /// |---|---|
 /// | route messages | [`on`](Self::on), after [`state`](Self::state) if a handler takes one; `S` is its type |
 /// | receive them | `webhook`, `schedule` or [`broker`](Self::broker) |
-/// | bound all handlers, or one | [`timeout`](Self::timeout), [`limit`](Self::limit), [`limit_of`](Self::limit_of), [`rate_of`](Self::rate_of) |
+/// | bound all handlers, or one | [`timeout`](Self::timeout), [`limit`](Self::limit), [`limit_of`](Self::limit_of), [`rate_of`](Self::rate_of), [`shared_rate_of`](Self::shared_rate_of) |
 /// | send published events to a broker | [`publish_to`](Self::publish_to) |
 /// | serve your API, and health checks | `serve` and `admin` |
 /// | run a web process beside workers | [`consume_elsewhere`](Self::consume_elsewhere) |

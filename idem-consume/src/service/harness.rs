@@ -387,6 +387,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         // Rates are in real time, which a test does not wait for.
         for quota in &mut service.settings.quotas.of_handlers {
             quota.rate = None;
+            quota.shared_rate = None;
         }
 
         // Let retries wait in the inbox, where `advance` can move their times.

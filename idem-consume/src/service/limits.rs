@@ -4,14 +4,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use idem::internal::ask_for_rate;
 use idem::{Backend, Policy};
+use sqlx::Pool;
 
 use crate::delivery::entrance::Limit;
-use crate::delivery::pace::Rate;
+use crate::delivery::pace::Pace;
+use crate::delivery::rate::Rate;
+use crate::delivery::shared_rate::{Ask, SharedRate};
 use crate::delivery::workload::Workload;
-use crate::error::Error;
+use crate::error::{Error, describe};
 use crate::service::builder::Service;
 use crate::service::handler::Handler;
+use crate::service::quotas::Quota;
 use crate::service::router::{Router, refusal_or};
 
 impl<DB: Backend, S> Service<DB, S> {
@@ -104,12 +109,52 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Starts at most this many calls of this handler in each period, evenly spaced. Further attempts and replays count
-    /// too, but duplicates do not. Each process has its own rate. See [`limit_of`](Self::limit_of) for an example.
+    /// too, but duplicates do not. Each process has its own rate, unlike with [`shared_rate_of`](Self::shared_rate_of). See
+    /// [`limit_of`](Self::limit_of) for an example.
     ///
     /// The service does not start if the handler has no route.
     pub fn rate_of<H: Handler<DB, P, Kind>, P, Kind>(mut self, _handler: H, calls: u32, period: Duration) -> Self {
         let rate = Some(Rate { starts: calls, period });
         self.settings.quotas.change::<H>(|quota| quota.rate = rate);
+        self
+    }
+
+    /// Like [`rate_of`](Self::rate_of), for all processes together. No period has more starts than `calls`, however many
+    /// replicas run or restart, and one of them can use the whole rate if the others are idle. Functions with the same
+    /// `consumer` share one rate, if each has this setting.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "shipments")]
+    /// async fn ship(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO shipments DEFAULT VALUES").execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// fn shop(pool: &sqlx::PgPool) -> Service<Postgres> {
+    ///     Service::new(pool, "shop").on("order.paid", ship).shared_rate_of(ship, 5, Duration::from_secs(1))
+    /// }
+    /// ```
+    ///
+    /// The processes take turns of up to a second, through a row in `idem_leases`. A call that waits holds no connection and no
+    /// slot, and an idle handler sends nothing. While the database cannot be asked, no call starts, and the service is unhealthy.
+    ///
+    /// Calls take different times to reach a provider, so they are spread over a period that is 4% longer, by at most a second. A
+    /// longer delay after a call has started, such as a stalled database, can still bring several to the provider at once. Handle
+    /// its refusals too.
+    ///
+    /// The service does not start if the handler has no route.
+    pub fn shared_rate_of<H: Handler<DB, P, Kind>, P, Kind>(
+        mut self,
+        _handler: H,
+        calls: u32,
+        period: Duration,
+    ) -> Self {
+        let rate = Some(Rate { starts: calls, period });
+        self.settings.quotas.change::<H>(|quota| quota.shared_rate = rate);
         self
     }
 
@@ -143,8 +188,8 @@ impl<DB: Backend, S> Service<DB, S> {
                     format!("`{name}` has a limit or a rate, but no route; add one with `on`, or remove the setting");
                 return Err(refusal_or(&self.routers, Error::Settings(what)));
             }
-            let spacing = quota.rate.map(Rate::spacing).transpose()?;
-            workloads.insert(quota.instance, Workload::new(quota.declared, quota.limit, spacing));
+            let pace = pace_of(quota, &self.settings.pool)?;
+            workloads.insert(quota.instance, Workload::new(quota.declared, quota.limit, pace));
         }
         for entry in self.routers.iter_mut().flat_map(|router| &mut router.routes.entries) {
             let workload = workloads.entry(entry.instance).or_insert(Arc::clone(&entry.workload));
@@ -167,6 +212,27 @@ impl<DB: Backend, S> Service<DB, S> {
         }
         Ok(())
     }
+}
+
+/// Creates the pace for a handler's rates, if it has any.
+fn pace_of<DB: Backend>(quota: &Quota, pool: &Pool<DB>) -> Result<Option<Pace>, Error> {
+    let spacing = quota.rate.map(Rate::spacing).transpose()?;
+    let Some(rate) = quota.shared_rate else {
+        return Ok(spacing.map(Pace::new));
+    };
+    let pool = pool.clone();
+    let consumer = quota.declared.consumer;
+    let ask: Ask = Box::new(move |request| {
+        let pool = pool.clone();
+        Box::pin(async move {
+            let answer = ask_for_rate(&pool, consumer, request).await;
+            answer.map_err(|error| describe(&error))
+        })
+    });
+    Ok(Some(Pace::shared(
+        SharedRate::new(rate, ask)?,
+        spacing.unwrap_or_default(),
+    )))
 }
 
 const NO_CALLS: &str =

@@ -7,7 +7,7 @@ use idem::Policy;
 use idem::retention::Handler as Declared;
 
 use crate::delivery::entrance::Limit;
-use crate::delivery::pace::Rate;
+use crate::delivery::rate::Rate;
 use crate::service::handler::declared;
 
 #[derive(Default)]
@@ -21,12 +21,13 @@ pub(super) struct Quotas {
     pub(super) fault: Option<String>,
 }
 
-/// One handler's limit and rate.
+/// One handler's limit and rates.
 pub(super) struct Quota {
     pub(super) declared: &'static Declared,
     pub(super) instance: TypeId,
     pub(super) limit: Option<usize>,
     pub(super) rate: Option<Rate>,
+    pub(super) shared_rate: Option<Rate>,
 }
 
 impl Quotas {
@@ -48,6 +49,7 @@ impl Quotas {
                 instance,
                 limit: None,
                 rate: None,
+                shared_rate: None,
             });
             self.of_handlers.len() - 1
         });

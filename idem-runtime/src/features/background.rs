@@ -5,6 +5,7 @@ pub(crate) mod lease;
 #[cfg(feature = "declarations")]
 pub(crate) mod owner_watch;
 pub(crate) mod poll;
+pub(crate) mod rate;
 pub(crate) mod schedule;
 pub(crate) mod supervisor;
 pub(crate) mod turns;

@@ -39,6 +39,7 @@ mod postgres {
     mod searches;
     mod senders;
     mod settings;
+    mod shared_rates;
     mod short_form;
     mod slow_handlers;
     mod snoozes;
@@ -75,6 +76,7 @@ mod mysql {
     mod searches;
     mod senders;
     mod settings;
+    mod shared_rates;
     mod short_form;
     mod slow_handlers;
     mod snoozes;
@@ -109,6 +111,7 @@ mod sqlite {
     mod routes;
     mod senders;
     mod settings;
+    mod shared_rates;
     mod short_form;
     mod snoozes;
     mod timers;

@@ -7,6 +7,8 @@ use idem::internal::duration::write;
 use idem::replicas::{Activity, Call, Minute, RunningCall, Warning};
 
 use crate::delivery::history::{Failure, Tally};
+use crate::delivery::pace::Pace;
+use crate::delivery::shared_rate::SharedRate;
 use crate::delivery::workload::Workload;
 use crate::health::wait::system_time;
 
@@ -56,7 +58,10 @@ pub(super) fn long_calls(workload: &Workload, time: Duration) -> impl Iterator<I
 fn settings(workload: &Workload, timeout: Option<Duration>) -> BTreeMap<String, String> {
     let declared = workload.declared;
     let range = |(first, longest)| format!("{}..{}", write(first), write(longest));
-    let rate = |spacing: Duration| format!("one call every {spacing:.0?}");
+    let rate = |pace: &Pace| match &pace.shared {
+        Some(SharedRate { rate, .. }) => format!("{} in {}, for all processes", rate.starts, write(rate.period)),
+        None => format!("one call every {:.0?}", pace.spacing),
+    };
     let all = [
         ("key", Some(declared.key.to_owned())),
         ("attempts", declared.attempts.map(|attempts| attempts.to_string())),
@@ -64,7 +69,7 @@ fn settings(workload: &Workload, timeout: Option<Duration>) -> BTreeMap<String, 
         ("backoff", declared.backoff.map(range)),
         ("retain", declared.retain.map(|retain| retain.to_string())),
         ("limit", workload.most_calls.map(|calls| calls.to_string())),
-        ("rate", workload.pace.as_ref().map(|pace| rate(pace.spacing))),
+        ("rate", workload.pace.as_ref().map(rate)),
     ];
     let given = all
         .into_iter()
