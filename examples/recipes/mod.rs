@@ -1,6 +1,7 @@
 //! The recipes that `README.md` describes. The suite `guide` compiles them, and runs their tests.
 
 mod consumer_loop;
+mod deadline;
 mod existing_code;
 mod exporters;
 mod fault_injection;
