@@ -71,7 +71,7 @@ impl Waiting {
     }
 
     /// Lets the later messages of a key overtake one that has failed with `sqlx::Error::RowNotFound`. Choose this if one
-    /// of them may be the message that writes the row. A violated foreign key counts too.
+    /// of them may be the message that writes the row. A violated foreign key counts too. Delayed messages then overtake it as well.
     pub fn overtake_missing_rows(mut self) -> Self {
         self.overtakes_missing_rows = true;
         self
