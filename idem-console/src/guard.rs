@@ -18,6 +18,9 @@ use crate::visit::Visit;
 
 const MOST_QUERY_BYTES: usize = 16 << 10;
 const MOST_BODY_BYTES: usize = 2 << 20;
+/// The paths of the sections that have a list.
+const LISTS: [&str; 4] = ["/letters", "/effects", "/inbox", "/outbox"];
+
 /// The body limit for a visitor who is not signed in, and so only needs to send the sign-in form.
 const MOST_STRANGER_BYTES: usize = 32 << 10;
 
@@ -202,7 +205,13 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
     // redirect leads to it, so that a shared link still opens the right page.
     let query = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
     let path = format!("/{}", visit.path.trim_start_matches(['/', '\\']));
-    let wanted = visit.url_with(path, &query.without("token"));
+    let wanted = if request.method == Method::POST && offered.is_none() {
+        // This was a change. Its selection is in the form, so its path alone would ask about all rows.
+        let list = LISTS.into_iter().find(|list| path.starts_with(list)).unwrap_or("/");
+        visit.url_with(list, &Params::single("notice", "unchanged"))
+    } else {
+        visit.url_with(path, &query.without("token"))
+    };
 
     if !offered.is_some_and(|offered| token.is(offered.trim())) {
         // Each process has its own random token, so behind a load balancer the form adds a hint about that.

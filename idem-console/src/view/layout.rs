@@ -108,6 +108,7 @@ fn notice(visit: &Visit) -> Option<String> {
                 .to_owned()
         }
         "all-dismissed" => "The stopped and silent processes were dismissed.".to_owned(),
+        "unchanged" => "Nothing was changed, because you had to sign in again.".to_owned(),
         "settled" => "The effect is settled.".to_owned(),
         "erased" => "The data is erased.".to_owned(),
         "retried" => format!("{changed} will be retried immediately."),

@@ -189,3 +189,30 @@ fn a_non_loopback_address_requires_an_explicitly_set_token() {
     );
     assert!(matches!(Access::token("short"), Err(Error::Token)));
 }
+
+#[tokio::test]
+async fn a_confirmation_that_needs_a_new_sign_in_leads_to_its_list_and_not_to_a_wider_question() {
+    let store = Store::<Sqlite>::new().await;
+    let site = Site::of(Console::new(&store.pool)).await;
+    let own = [("origin", site.origin.as_str())];
+    for (path, list) in [
+        ("/letters/drop", "/letters"),
+        ("/letters/replay", "/letters"),
+        ("/inbox/drop", "/inbox"),
+        ("/inbox/run", "/inbox"),
+        ("/outbox/drop", "/outbox"),
+        ("/outbox/resend", "/outbox"),
+        ("/message/erase", "/"),
+        ("/resume", "/"),
+    ] {
+        let target = format!("{list}?notice=unchanged");
+        let action = format!("action=\"{target}\"");
+        site.send("POST", path, &own, "id=1").await.has(401, &[&action]);
+        site.send("POST", &target, &own, "token=wrong")
+            .await
+            .has(401, &[&action]);
+        let signed_in = site.send("POST", &target, &own, &format!("token={TOKEN}")).await;
+        assert_eq!(signed_in.header("location"), target);
+        site.get(&target).await.has(200, &["Nothing was changed"]);
+    }
+}
