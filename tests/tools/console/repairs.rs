@@ -119,6 +119,27 @@ async fn p13_an_unanswered_call_is_settled_as_not_done_only_at_rest_and_is_then_
 }
 
 #[tokio::test]
+async fn p13_an_http_requests_call_is_not_settled_as_not_done_while_it_may_be_under_way() {
+    let store = Store::<Db>::new().await;
+    let console = Site::of(Console::new(&store.pool)).await;
+    let key = charge(&store, "inv-1", 500).await;
+    let as_for_a_request = "UPDATE idem_effects SET fingerprint = 'request:digest'";
+    store.execute(as_for_a_request).await;
+
+    let settle = format!("effects settle {key} --not-done --yes");
+    let refusal = ["the provider's timeout", "for another 10 minutes"];
+    store.idem(&settle).fails(1, &refusal);
+    let question = console.get(&format!("/effects/{key}/settle?as=not+done")).await;
+    question.has(409, &refusal[1..]);
+    assert_eq!(status(&store, key).await, Status::Unanswered);
+
+    // Nothing redelivers a request, so its handler needs no pause.
+    let_timeouts_pass(&store).await;
+    store.idem(&settle).done();
+    assert_eq!(status(&store, key).await, Status::NotDone);
+}
+
+#[tokio::test]
 async fn p13_settling_many_calls_takes_only_those_of_dead_or_dropped_messages_while_the_handler_runs() {
     let store = Store::<Db>::new().await;
     add_messages(&store, "evt", 2, "billing").await;

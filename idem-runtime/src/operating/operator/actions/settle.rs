@@ -151,8 +151,8 @@ pub struct SettlementPlan {
     pub entry: Entry,
     /// The dead letters of its message.
     pub letters: Vec<Letter>,
-    /// For an unanswered call, what has to happen before it may be settled as not done.
-    obstacle: Option<&'static str>,
+    /// For an unanswered call, why it may not be settled as not done yet.
+    obstacle: Option<Objection>,
     stamp: String,
 }
 
@@ -163,12 +163,12 @@ impl SettlementPlan {
     ///
     /// Returns an [`Objection`] if the effect's status forbids it, or if the settlement is `Undone` while the message's
     /// dead letter is marked for replay. A message's unanswered call can only be settled as `NotDone` while its handler is paused or its
-    /// message is dead or dropped, and once the provider's timeout has passed since the last request.
+    /// message is dead or dropped, and once the provider's timeout has passed since the last request. An HTTP request's call only needs
+    /// the latter.
     pub fn check(&self, settlement: &Settlement) -> Result<(), Objection> {
         settlement.check(&self.entry)?;
-        if let (Settlement::NotDone, Some(remedy)) = (settlement, self.obstacle) {
-            let what = "the unanswered call cannot be settled as not done yet";
-            return Err(ObjectionKind::Conflict.because(what, remedy));
+        if let (Settlement::NotDone, Some(objection)) = (settlement, &self.obstacle) {
+            return Err(objection.clone());
         }
         let marked = self.letters.iter().filter(|letter| letter.state == State::Replay);
         check_marked(settlement, &marked.map(|letter| letter.id).collect::<Vec<_>>())
@@ -276,8 +276,7 @@ impl<DB: Backend> Actions<DB> {
             .list(&Filter::all().effect(&key), 1000)
             .await?;
         let obstacle = match entry.status {
-            // Nothing redelivers an HTTP request, and its client may never repeat it.
-            Status::Unanswered if !entry.is_for_request => unanswered::obstacle(&self.pool, &entry, &letters).await?,
+            Status::Unanswered => unanswered::obstacle(&self.pool, &entry, &letters).await?,
             _ => None,
         };
         Ok(SettlementPlan {

@@ -3,6 +3,7 @@
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::letters::span;
 use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
 use crate::features::dead_letters::entry::{Letter, State};
@@ -10,33 +11,44 @@ use crate::features::dead_letters::queries::select;
 use crate::features::effects::entry::Entry;
 use crate::features::history::entry::Action;
 use crate::features::replicas::Replicas;
+use crate::operating::operator::actions::outcome::{Objection, ObjectionKind};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::finding::counted;
 
-/// Returns what to do first, unless the call is at rest. `letters` are those of its message.
+/// Returns why the call cannot be settled as not done, unless it is at rest. `letters` are those of its message.
 pub(super) async fn obstacle<DB: Backend>(
     pool: &Pool<DB>,
     entry: &Entry,
     letters: &[Letter],
-) -> Result<Option<&'static str>, Error> {
-    let is_stopped = Replicas::read(pool).await?.is_paused_everywhere(&entry.consumer)
+) -> Result<Option<Objection>, Error> {
+    const WHAT: &str = "the unanswered call cannot be settled as not done";
+
+    // Nothing redelivers an HTTP request, and its client may never repeat it.
+    let is_stopped = entry.is_for_request
+        || Replicas::read(pool).await?.is_paused_everywhere(&entry.consumer)
         || !letters.iter().any(|letter| letter.state == State::Replay) && is_given_up(pool, entry).await?;
     if !is_stopped {
-        return Ok(Some(
-            "its next delivery repeats the request, so first pause the handler, or drop the message",
-        ));
+        let remedy = "its next delivery repeats the request, so first pause the handler, or drop the message";
+        return Ok(Some(ObjectionKind::Conflict.because(format!("{WHAT} yet"), remedy)));
     }
 
+    let now = DB::SYNTAX.now;
     let under_way = format!(
-        "SELECT 1 FROM idem_effects WHERE {} AND ends_at > {}",
-        entry.key.row(),
-        DB::SYNTAX.now
+        "SELECT ends_at - {now} FROM idem_effects WHERE {} AND ends_at > {now}",
+        entry.key.row()
     );
-    let is_under_way = !select(pool, &under_way, |_| Ok(())).await?.is_empty();
-    Ok(
-        is_under_way
-            .then_some("the last request may still go through, so wait until the provider's timeout has passed"),
-    )
+    let Some(left) = select(pool, &under_way, |row| row.number(0)).await?.pop() else {
+        return Ok(None);
+    };
+    let left = match span(left).as_secs() + 1 {
+        seconds @ ..120 => counted(seconds, "second"),
+        seconds => counted(seconds.div_ceil(60), "minute"),
+    };
+    let remedy = "the last request may still go through, so wait until the provider's timeout has passed";
+    Ok(Some(
+        ObjectionKind::Conflict.because(format!("{WHAT} for another {left}"), remedy),
+    ))
 }
 
 /// Whether the message is a dead letter, or was dropped since its last delivery.
