@@ -33,13 +33,17 @@ impl Moment {
     }
 }
 
-/// Parses an age, a day, or a time. A time is in UTC unless it has an offset.
+/// Parses an age, `now`, a day, or a time. A time is in UTC unless it has an offset.
 pub(super) fn moment(text: &str) -> Result<Moment, String> {
+    if text == "now" {
+        return Ok(Moment::Ago(0));
+    }
     if let Ok(age) = idem::internal::duration::parse(text) {
         return Ok(Moment::ago(age));
     }
     let text = text.trim_end_matches(" UTC");
-    ["", "Z", ":00Z", "T00:00:00Z"]
+    // psql leaves out the minutes of an offset.
+    ["", ":00", "Z", ":00Z", "T00:00:00Z"]
         .iter()
         .find_map(|rest| DateTime::parse_from_rfc3339(&format!("{text}{rest}")).ok())
         .map(|time| Moment::Since1970(time.timestamp_millis()))
@@ -65,5 +69,17 @@ mod tests {
         }
         assert_eq!(moment("2m"), Ok(Moment::Ago(120_000)));
         assert!(moment("2026-02-30").is_err());
+    }
+
+    #[test]
+    fn the_times_that_psql_prints_are_accepted_and_so_is_now() {
+        for (text, milliseconds) in [
+            ("1970-01-02 01:00:00+01", 86_400_000),
+            ("1970-01-01 19:00:00.25-05", 86_400_250),
+            ("1970-01-02 05:30:00.000123+05:30", 86_400_000),
+        ] {
+            assert_eq!(moment(text), Ok(Moment::Since1970(milliseconds)), "{text}");
+        }
+        assert_eq!(moment("now"), Ok(Moment::Ago(0)));
     }
 }
