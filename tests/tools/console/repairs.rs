@@ -231,6 +231,23 @@ async fn forgetting_a_period_removes_only_the_handlers_processed_claims_in_it() 
 }
 
 #[tokio::test]
+async fn forgetting_a_period_removes_claims_whatever_characters_their_keys_have() {
+    let store = Store::<Db>::new().await;
+    idem::migrate(&store.pool).await.unwrap();
+    let keys = ["zoë", "it's", "back\\slash", "🧾 1"];
+    for key in keys {
+        assert!(process(&store, Delivery::of("billing", key)).await, "{key}");
+    }
+    let backdate = "UPDATE processed_messages SET processed_at = '2026-03-10 12:00:00'";
+    store.execute(backdate).await;
+    let forget = "forget billing --since 2026-03-08 --until now --yes --json";
+    assert_eq!(store.idem(forget).json()["removed"], 4);
+    for key in keys {
+        assert!(process(&store, Delivery::of("billing", key)).await, "{key}");
+    }
+}
+
+#[tokio::test]
 async fn the_group_without_a_handler_is_listed_and_dropped_without_other_handlers_copies() {
     let store = Store::<Db>::new().await;
     add_messages(&store, "order", 10, "shipping").await;

@@ -179,7 +179,8 @@ async fn remove<DB: Backend>(
     let Some((table, _)) = chunk.first() else {
         return Ok(Vec::new());
     };
-    let keys = one_of("message_id", chunk.iter().map(|(_, key)| (DB::OPERATOR_SQL.text)(key)));
+    // Use plain constants. PostgreSQL would evaluate each conversion again for every row of the period.
+    let keys = one_of("message_id", chunk.iter().map(|(_, key)| DB::SYNTAX.text(key)));
     let claims = format!(
         "FROM {} WHERE {} AND {keys} AND {IS_DONE}",
         table.name(),
