@@ -11,12 +11,12 @@ use idem_tests::consuming::until;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::Db;
+use super::rows_read::rows_read;
 use super::world::{Fault, Running, Script, World, book, mail, refusal};
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
-const DATABASE: &str = <Db as sqlx::Database>::NAME;
 
 fn in_days(days: u64) -> SystemTime {
     SystemTime::now() + Duration::from_hours(24 * days)
@@ -428,11 +428,11 @@ async fn counting_with_a_limit_finds_due_messages_without_scanning_all_delayed_m
         .execute("UPDATE idem_inbox SET queue = 'other' WHERE message_id = 'c'")
         .await;
     let pool = world.pool.clone();
-    let before = rows_read(&pool).await;
+    let before = rows_read(&pool, "idem_inbox").await;
     let filter = Filter::all().reading_at_most(50);
     let groups = filter.groups(&pool).await.unwrap();
     let ready = filter.state(Waits::Ready).list(&pool, 10).await.unwrap();
-    let read = rows_read(&pool).await - before;
+    let read = rows_read(&pool, "idem_inbox").await - before;
     assert!(read < 2000, "{read} rows were read");
     let groups: Vec<_> = groups
         .iter()
@@ -446,26 +446,4 @@ async fn counting_with_a_limit_finds_due_messages_without_scanning_all_delayed_m
     ];
     assert_eq!(groups, expected);
     assert_eq!(ready.iter().map(|entry| &entry.id).collect::<Vec<_>>(), ["a", "c"]);
-}
-
-/// How many rows of the inbox have been read so far. SQLite does not tell.
-async fn rows_read(pool: &sqlx::Pool<Db>) -> i64 {
-    let select = match DATABASE {
-        "PostgreSQL" => {
-            pool.execute("ANALYZE idem_inbox; SELECT pg_stat_force_next_flush()")
-                .await
-                .unwrap();
-            "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relid = 'idem_inbox'::regclass"
-        }
-        "MySQL" => {
-            pool.execute("ANALYZE TABLE idem_inbox").await.unwrap();
-            let status = sqlx::query_as(
-                "SHOW SESSION STATUS WHERE Variable_name IN ('Handler_read_next', 'Handler_read_rnd_next')",
-            );
-            let counters: Vec<(String, String)> = status.fetch_all(pool).await.unwrap();
-            return counters.iter().map(|(_, rows)| rows.parse::<i64>().unwrap()).sum();
-        }
-        _ => return 0,
-    };
-    sqlx::query_scalar(select).fetch_one(pool).await.unwrap()
 }

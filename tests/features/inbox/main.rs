@@ -36,6 +36,8 @@ mod postgres {
     mod resends;
     mod routers;
     mod routes;
+    #[path = "../../support/rows_read.rs"]
+    mod rows_read;
     mod searches;
     mod senders;
     mod settings;
@@ -73,6 +75,8 @@ mod mysql {
     mod resends;
     mod routers;
     mod routes;
+    #[path = "../../support/rows_read.rs"]
+    mod rows_read;
     mod searches;
     mod senders;
     mod settings;
@@ -109,6 +113,8 @@ mod sqlite {
     mod resends;
     mod routers;
     mod routes;
+    #[path = "../../support/rows_read.rs"]
+    mod rows_read;
     mod senders;
     mod settings;
     mod shared_rates;

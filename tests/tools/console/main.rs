@@ -38,6 +38,8 @@ mod postgres {
     mod jobs;
     mod operations;
     mod repairs;
+    #[path = "../../support/rows_read.rs"]
+    mod rows_read;
 }
 
 #[path = "."]
@@ -49,6 +51,8 @@ mod mysql {
     mod jobs;
     mod operations;
     mod repairs;
+    #[path = "../../support/rows_read.rs"]
+    mod rows_read;
 }
 
 #[path = "."]
@@ -60,6 +64,8 @@ mod sqlite {
     mod jobs;
     mod operations;
     mod repairs;
+    #[path = "../../support/rows_read.rs"]
+    mod rows_read;
 }
 
 /// Waits until the condition holds.

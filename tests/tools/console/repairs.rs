@@ -6,12 +6,14 @@ use std::time::{Duration, SystemTime};
 use idem::effects::{Call, Effect, EffectKey, Failed, Provider, Settled, Status};
 use idem::failures::Filter;
 use idem::inbox::Queue;
+use idem::operator::{Actions, Settlement};
 use idem::replicas::{self, Presence};
 use idem::{Claimed, Delivery, Event};
 use idem_console::Console;
 use serde_json::json;
 
 use super::Db;
+use super::rows_read::rows_read;
 use crate::fronts::has;
 use crate::http::Site;
 use crate::pauses::{report, report_consumers};
@@ -21,7 +23,7 @@ use crate::store::Store;
 const PAYMENTS: Provider = Provider::keyed(Duration::from_hours(24)).timeout(Duration::from_mins(10));
 
 /// Delivers a message whose release computes this amount, while the provider answers 503. Returns the key of its call.
-async fn charge(store: &Store<Db>, message: &str, amount: u32) -> EffectKey {
+pub(super) async fn charge(store: &Store<Db>, message: &str, amount: u32) -> EffectKey {
     let sent = Mutex::new(None);
     let effect = Effect::new("charge", PAYMENTS, &amount, async |call: Call<u32>| {
         *sent.lock().unwrap() = Some(call.key);
@@ -32,7 +34,7 @@ async fn charge(store: &Store<Db>, message: &str, amount: u32) -> EffectKey {
     sent.into_inner().unwrap().unwrap()
 }
 
-async fn let_timeouts_pass(store: &Store<Db>) {
+pub(super) async fn let_timeouts_pass(store: &Store<Db>) {
     let update = "UPDATE idem_effects SET ends_at = ends_at - 600000, first_at = first_at - 600000";
     store.execute(update).await;
 }
@@ -49,7 +51,7 @@ async fn process(store: &Store<Db>, delivery: Delivery<'_>) -> bool {
 }
 
 /// Adds messages to the inbox `shop`. With a handler, they are copies for it.
-async fn add_messages(store: &Store<Db>, prefix: &str, count: u32, handler: &str) {
+pub(super) async fn add_messages(store: &Store<Db>, prefix: &str, count: u32, handler: &str) {
     let queue = Queue::new(&store.pool, "shop");
     queue.migrate().await.unwrap();
     let jobs = (0..count).map(|number| (format!("{prefix}-{number}"), Event::new("paid", &())));
@@ -179,6 +181,35 @@ async fn p13_settling_many_calls_takes_only_those_of_dead_or_dropped_messages_wh
     {
         assert_eq!(status(&store, key).await, expected);
     }
+}
+
+#[tokio::test]
+async fn p23_settling_a_call_does_not_read_other_messages_dead_letters() {
+    let store = Store::<Db>::new().await;
+    let key = charge(&store, "inv-1", 500).await;
+    store.give_up("inv-1", b"{}", "503").await;
+    let_timeouts_pass(&store).await;
+    let letter = |number: u32| {
+        let consumer = if number.is_multiple_of(2) { "billing" } else { "mail" };
+        format!("('{consumer}', 'other-{number}', 'dead', 1, 1, '', '', '', '')")
+    };
+    let letters: Vec<String> = (0..5000).map(letter).collect();
+    let columns = "consumer, message_id, state, first_at, last_at, error_group, error, headers, payload";
+    let insert = format!(
+        "INSERT INTO idem_dead_letters ({columns}) VALUES {}",
+        letters.join(", ")
+    );
+    store.execute(&insert).await;
+
+    let pool = store.pool_of_one().await;
+    let actions = Actions::new(&pool, "tests");
+    let before = rows_read(&pool, "idem_dead_letters").await;
+    let plan = actions.plan_settlement(key).await.unwrap();
+    actions.apply_settlement(&plan, &Settlement::NotDone).await.unwrap();
+    let read = rows_read(&pool, "idem_dead_letters").await - before;
+    assert!(read < 1000, "{read} rows were read");
+    assert_eq!(plan.letters.len(), 1);
+    assert_eq!(store.states().await[..2], ["1 replay", "2 dead"]);
 }
 
 #[tokio::test]

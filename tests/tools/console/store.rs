@@ -38,6 +38,11 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
         self.fixture.name()
     }
 
+    /// Returns a pool of one connection, whose session's counters then cover all its statements.
+    pub(crate) async fn pool_of_one(&self) -> Pool<DB> {
+        self.fixture.pool(1).await
+    }
+
     pub(crate) fn url(&self) -> String {
         self.fixture.url.clone()
     }

@@ -73,9 +73,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     } else if settlement != Settlement::Undone {
         // List the effect's dead letters, to tell the user whether they will be replayed. The change is already
         // committed, so if this read fails, print a hint instead of failing the command.
-        let letters = DeadLetters::new(&database.pool)
-            .list(&Filter::all().effect(&key), 10)
-            .await;
+        let letters = Filter::all().ids(plan.letters.iter().map(|letter| letter.id));
+        let letters = DeadLetters::new(&database.pool).list(&letters, 10).await;
         let unknown = |_| "`idem dead list` shows whether a dead letter is marked for replay.".to_owned();
         text = format!("{text}\n{}", letters.map_or_else(unknown, |letters| goes_on(&letters)));
     }

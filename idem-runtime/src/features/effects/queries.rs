@@ -403,16 +403,19 @@ pub(crate) fn reopen(key: EffectKey) -> String {
     format!("UPDATE idem_effects SET applied = {NOT_APPLIED} WHERE effect_key = '{key}'")
 }
 
-/// Returns an UPDATE that marks the dead letter of the effect's message for replay, unless another effect of that
-/// message was undone.
-pub(crate) fn wake_letter(sql: &Syntax, key: EffectKey) -> String {
-    let select = |column: &str| format!("(SELECT {column} FROM idem_effects WHERE effect_key = '{key}')");
-    let consumer = select("consumer");
-    let message = select("message_id");
+/// Returns an UPDATE that marks a consumer's dead letter for replay, unless an effect of that message was undone. `message` is the
+/// key under which the ledger has the message.
+pub(crate) fn wake_letter(sql: &Syntax, consumer: &str, message: &str) -> String {
+    // The `coalesce` keeps the planner from reading all of the consumer's letters through the index on `state`.
+    let is_of_message = if message.starts_with('|') {
+        format!("business_key = {}", sql.text(message))
+    } else {
+        format!("message_id = {} AND business_key IS NULL", sql.text(message))
+    };
     format!(
         "UPDATE idem_dead_letters SET {MARK} \
-         WHERE consumer = {consumer} AND state IN ('dead', 'replay') AND coalesce(business_key, message_id) = {message} \
-           AND NOT {}",
+         WHERE consumer = {} AND {is_of_message} AND coalesce(state, '') IN ('dead', 'replay') AND NOT {}",
+        sql.text(consumer),
         has_undone(sql)
     )
 }

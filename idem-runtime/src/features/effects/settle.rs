@@ -4,7 +4,9 @@ use crate::backend::Backend;
 use crate::backend::ledger::{UNDONE, is_replaced};
 use crate::backend::statement::Values;
 use crate::backend::syntax::one_of;
+use crate::backend::tables::LETTERS;
 use crate::features::dead_letters::filter::Filter as LetterFilter;
+use crate::features::dead_letters::queries::next_consumer;
 use crate::features::effects::entry::Status;
 use crate::features::effects::key::EffectKey;
 use crate::features::effects::queries::{finish, wake_letter};
@@ -78,7 +80,9 @@ pub(crate) async fn settle<DB: Backend>(
     };
 
     if DB::query(conn, values.statement(update)).await?.changed > 0 {
-        DB::query(conn, wake_letter(sql, key)).await?;
+        if let Some((consumer, message)) = message_of::<DB>(conn, key).await? {
+            DB::query(conn, wake_letter(sql, &consumer, &message)).await?;
+        }
         return Ok(Settled::Now);
     }
 
@@ -136,16 +140,57 @@ pub(crate) async fn lock<DB: Backend>(conn: &mut DB::Connection, key: EffectKey)
     DB::query(conn, select).await.map(drop)
 }
 
+/// Returns the consumer and the message of the effect with this key, unless a newer key has replaced it.
+async fn message_of<DB: Backend>(conn: &mut DB::Connection, key: EffectKey) -> sqlx::Result<Option<(String, String)>> {
+    let select = format!("SELECT consumer, message_id FROM idem_effects WHERE effect_key = '{key}'");
+    let row = DB::query(conn, select).await?.rows.pop();
+    row.map(|row| Ok((row.text(0)?, row.text(1)?))).transpose()
+}
+
+/// Returns the ids of the dead letters that [`LetterFilter::effect`] selects. Unless the message has a business key, which no index
+/// has, this only reads the letters with its key, and those without a key.
+pub(crate) async fn find_letters<DB: Backend>(conn: &mut DB::Connection, key: EffectKey) -> sqlx::Result<Vec<i64>> {
+    let sql = DB::SYNTAX;
+    let Some((_, message)) = message_of::<DB>(conn, key).await? else {
+        return Ok(Vec::new());
+    };
+    let condition = LetterFilter::all().effect(&key).condition(sql);
+    let select = format!("SELECT id FROM idem_dead_letters WHERE {condition}");
+    let mut selects = Vec::new();
+    if message.starts_with('|') {
+        selects.push(format!(
+            "{select} AND (business_key = {} OR message_id IS NULL)",
+            sql.text(&message)
+        ));
+    } else {
+        let mut consumer = String::new();
+        while let Some(row) = DB::query(conn, next_consumer::<DB>(LETTERS.name, &consumer))
+            .await?
+            .rows
+            .pop()
+        {
+            consumer = row.text(0)?;
+            let of_consumer = format!("{select} AND consumer = {}", sql.text(&consumer));
+            selects.push(format!(
+                "{of_consumer} AND message_id = {} UNION ALL {of_consumer} AND message_id IS NULL",
+                sql.text(&message)
+            ));
+        }
+    }
+
+    let mut ids = Vec::new();
+    for select in selects {
+        for row in DB::query(conn, select).await?.rows {
+            ids.push(row.number(0)?);
+        }
+    }
+    Ok(ids)
+}
+
 /// Locks the dead letters of the effect's message, and returns the ids of those that are marked for replay. Finds none
 /// for an idempotency key that was replaced by a newer one.
 pub(crate) async fn lock_letters<DB: Backend>(conn: &mut DB::Connection, key: EffectKey) -> sqlx::Result<Vec<i64>> {
-    let condition = LetterFilter::all().effect(&key).condition(DB::SYNTAX);
-    let found = DB::query(conn, format!("SELECT id FROM idem_dead_letters WHERE {condition}")).await?;
-    let ids: Vec<i64> = found
-        .rows
-        .iter()
-        .map(|row| row.number(0))
-        .collect::<sqlx::Result<_>>()?;
+    let ids = find_letters::<DB>(conn, key).await?;
     let select = format!(
         "SELECT id, state FROM idem_dead_letters WHERE {} ORDER BY id {}",
         one_of("id", ids),

@@ -159,7 +159,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 && record.state == LedgerState::Done
                 && claims.iter().any(|claim| !tombstones(claim).is_empty())
             {
-                autonomous::run(self.slot.guard().await?, &queries::wake_letter(DB::SYNTAX, record.key)).await?;
+                let wake = queries::wake_letter(DB::SYNTAX, self.message.consumer, self.message.identity().key);
+                autonomous::run(self.slot.guard().await?, &wake).await?;
             }
 
             match record {

@@ -16,7 +16,7 @@ use crate::features::dead_letters::queries::select;
 use crate::features::dead_letters::table::DeadLetters;
 use crate::features::effects::entry::{Entry, Status};
 use crate::features::effects::key::EffectKey;
-use crate::features::effects::settle::{Answer, Settled, lock, lock_letters, settle};
+use crate::features::effects::settle::{Answer, Settled, find_letters, lock, lock_letters, settle};
 use crate::features::effects::table::Ledger;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::{Recorder, Subject};
@@ -272,9 +272,10 @@ impl<DB: Backend> Actions<DB> {
                 .because(format!("no effect has the key {key}"), remedy)
                 .into());
         };
-        let letters = DeadLetters::new(&self.pool)
-            .list(&Filter::all().effect(&key), 1000)
-            .await?;
+        let mut tx = Transaction::begin(&self.pool).await?;
+        let ids = find_letters::<DB>(tx.connection(), key).await;
+        let letters = Filter::all().ids(tx.end(ids, Error::at_letters).await?);
+        let letters = DeadLetters::new(&self.pool).list(&letters, 1000).await?;
         let obstacle = match entry.status {
             Status::Unanswered => unanswered::obstacle(&self.pool, &entry, &letters).await?,
             _ => None,
