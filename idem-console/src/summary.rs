@@ -3,6 +3,7 @@
 pub(crate) mod behind;
 mod concern;
 mod declarations;
+pub(crate) mod letters;
 mod pauses;
 pub(crate) mod replicas;
 pub(crate) mod waiting;
@@ -20,7 +21,7 @@ use sqlx::Pool;
 use crate::problem::{Problem, if_used};
 pub use crate::summary::concern::Concern;
 use crate::summary::waiting::Waiting;
-use crate::text::{self, MOST_COUNTED, at_least, count};
+use crate::text::{self, MOST_COUNTED, count};
 
 /// Returns what needs attention among the processes, the effects, the dead letters, the inbox and the outbox.
 ///
@@ -51,6 +52,7 @@ pub(crate) struct Tables {
     /// `None` if the inbox could not be counted.
     pub(crate) inbox: Option<Waiting>,
     pub(crate) letters: Vec<Backlog>,
+    has_replayer: bool,
     pub(crate) records: Records,
 }
 
@@ -89,7 +91,10 @@ impl Tables {
 
     async fn read_letters<DB: Backend>(&mut self, letters: &DeadLetters<DB>) -> Result<Vec<Concern>, idem::Error> {
         self.letters = letters.backlog(MOST_COUNTED).await?;
-        letter_concerns(letters, &self.letters).await
+        if self.letters.iter().any(|backlog| backlog.marked > 0) {
+            self.has_replayer = letters.has_active_worker().await?;
+        }
+        Ok(Vec::from_iter(letters::dead(&self.letters)))
     }
 
     async fn read_records<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<Concern>, idem::Error> {
@@ -115,8 +120,8 @@ impl Tables {
         let unhandled = replicas.unhandled(&inbox.groups, &self.letters);
         all.extend(unhandled.iter().map(replicas::unhandled_concern));
         all.extend(self.concerns.iter().cloned());
-        if replicas::awaits_replay(replicas) {
-            all.retain(|concern| !matches!(concern.kind, "marked_letters" | "no_replayer"));
+        if !replicas::awaits_replay(replicas) {
+            all.extend(letters::marked(&self.letters, self.has_replayer, replicas));
         }
         all.extend(inbox.concerns(replicas));
         all
@@ -182,58 +187,6 @@ fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
     found.collect()
 }
 
-/// Returns up to two concerns: one for the dead letters that wait for an operator, and one for those that are marked
-/// for replay. `backlogs` has each consumer's counts, which stop at `MOST_COUNTED`.
-async fn letter_concerns<DB: Backend>(
-    letters: &DeadLetters<DB>,
-    backlogs: &[Backlog],
-) -> Result<Vec<Concern>, idem::Error> {
-    let mut concerns = Vec::new();
-
-    // Adds up two counts over all consumers, and says whether any of them has reached the limit.
-    let total = |of: fn(&Backlog) -> [u64; 2]| {
-        let counts = || backlogs.iter().flat_map(of);
-        (counts().sum(), counts().any(|count| count == u64::from(MOST_COUNTED)))
-    };
-
-    // `waiting` counts the dead letters that wait for an earlier version of their key.
-    let (dead, may_be_more) = total(|backlog| [backlog.dead, backlog.waiting]);
-    let (marked, more_are_marked) = total(|backlog| [backlog.marked, 0]);
-    if dead > 0 {
-        let owners = backlogs.iter().filter(|backlog| backlog.dead + backlog.waiting > 0);
-        let owners = match &owners.collect::<Vec<_>>()[..] {
-            [only] => format!("`{}`", only.consumer),
-            several => count(several.len() as u64, "handler"),
-        };
-        let what = format!("{} in {owners}", at_least(dead, may_be_more, "dead letter"));
-        let concern = Concern::new(
-            "letters",
-            what,
-            "Fix the cause or correct the payload, and then replay.",
-        );
-        let concern = concern.counting(dead, may_be_more);
-        concerns.push(concern.shown_by("idem dead groups", "/letters", "Review dead letters"));
-    }
-
-    if marked > 0 {
-        let what = format!("{} marked for replay", at_least(marked, more_are_marked, "dead letter"));
-        // Warn of dead letters that are marked for replay even if a replay worker is active. That worker may serve
-        // another consumer, or be stuck on one dead letter.
-        let (kind, what) = if letters.has_active_worker().await? {
-            ("marked_letters", what)
-        } else {
-            ("no_replayer", format!("{what}, but no replayer has started on any yet"))
-        };
-        let concern = Concern::new(kind, what, START_A_REPLAYER).counting(marked, more_are_marked);
-        concerns.push(concern.shown_by(
-            "idem dead groups --state replay",
-            "/letters?state=replay",
-            "See dead letters",
-        ));
-    }
-    Ok(concerns)
-}
-
 fn job_concern(job: &Job) -> Option<Concern> {
     if job.state != JobState::Interrupted {
         return None;
@@ -246,9 +199,6 @@ fn job_concern(job: &Job) -> Option<Concern> {
     let concern = Concern::new("interrupted_job", what, "Continue it, or stop it.").because(job.error.clone());
     Some(concern.shown_by("idem dead jobs", "/letters", "See the job"))
 }
-
-pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked dead letters within seconds. If they stay \
-    marked, start your service, or run `DeadLetters::worker` for their consumer.";
 
 /// Returns what needs an operator's attention in the outbox: events that were given up, events that the broker refuses,
 /// and events that have waited too long.

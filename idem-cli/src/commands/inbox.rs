@@ -261,7 +261,7 @@ async fn change<DB: Backend>(
     let preface = format!(
         "{}{names}\n{}{spared}",
         count(selected),
-        action::sentences(&change.consequences(), &[])
+        action::sentences(&plan.consequences(), &[])
     );
     if selected == 0 {
         return Report::new(

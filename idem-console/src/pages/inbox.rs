@@ -275,7 +275,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
             form.card method="post" action=(visit.url(&visit.path)) {
                 (hidden_fields(&Params::single("rows", rows.join(" "))))
                 div.pad.text {
-                    (consequences(&action.consequences(), &[]))
+                    (consequences(&plan.consequences(), &[]))
                     @if !plan.spared.is_empty() {
                         p { "This leaves out " (count(plan.spared.len() as u64, "message")) " that your service has taken"
                             @if !is_drop { ", or that need no help to run" } "." }

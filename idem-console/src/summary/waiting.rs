@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use idem::Backend;
 use idem::health::thresholds::{ALERT, LAG, OUTAGE, STALL};
 use idem::inbox::{Filter, Group, State};
+use idem::operator::Actions;
 use idem::replicas::{Note, Replicas};
 use sqlx::Pool;
 
@@ -61,6 +63,8 @@ pub(crate) struct Waiting {
     /// For each queue, the types of the first messages that have long been behind, and name no handler yet.
     types_behind: BTreeMap<String, BTreeSet<String>>,
     causes: behind::Causes,
+    /// During an outage, the handlers and sources that have just been resumed, each with how long ago.
+    resumed: Vec<(String, Duration)>,
 }
 
 impl Waiting {
@@ -107,7 +111,13 @@ impl Waiting {
             );
         }
 
+        let mut resumed = Vec::new();
+        if has_outage {
+            resumed = Actions::new(pool, "").resumed_within(ALERT).await?;
+        }
+
         Ok(Self {
+            resumed,
             causes: behind::Causes::read(pool, &groups).await?,
             groups,
             errors,
@@ -156,7 +166,7 @@ impl Waiting {
         let is_read = replicas.live().next().is_some() && !replicas.lacks_process(&group.queue, None);
         let late = if is_read { LAG } else { STALL };
         let concern = match group.state {
-            State::Outage if group.oldest >= long => {
+            State::Outage if self.length_of_outage(group) >= long => {
                 let mut what = format!("An outage is delaying {messages} for `{whose}`");
                 let mut next_step =
                     "Check the error. Processing resumes automatically once the outage is over.".to_owned();
@@ -204,6 +214,13 @@ impl Waiting {
         let concern = concern.counting(total.messages, total.may_be_more);
         let concern = concern.about(group.handler.as_ref());
         Some(concern.shown_by("idem inbox status", "/inbox", "See the inbox"))
+    }
+
+    /// Returns for how long a group's outage is known to have lasted. Failures from before a pause do not count.
+    fn length_of_outage(&self, group: &Group) -> Duration {
+        let is_own = |name: &String| *name == group.queue || group.handler.as_ref() == Some(name);
+        let resumed = self.resumed.iter().filter(|(name, _)| is_own(name));
+        resumed.map(|(_, ago)| *ago).fold(group.oldest, Duration::min)
     }
 
     /// Whether messages that are behind are meant to wait, or belong to an outage or a lag that has its own concern.

@@ -113,7 +113,7 @@ fn notice(visit: &Visit) -> Option<String> {
         "erased" => "The data is erased.".to_owned(),
         "retried" => format!("{changed} will be retried immediately."),
         "dropped" | "inbox-dropped" => format!("Dropped {changed}."),
-        "inbox-ran" => format!("Your service will pick up {changed} on its next poll."),
+        "inbox-ran" => format!("Made {changed} due."),
         "resent" => format!("Put {changed} back into the outbox."),
         "letters-replay" => format!(
             "Marked {changed} for replay, and skipped {}. {}",

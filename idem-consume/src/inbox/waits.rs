@@ -353,7 +353,10 @@ impl<DB: Backend> Waits<DB> {
     /// Ends the outages of the handlers that have no waiting rows. Otherwise only a call in this process would end one,
     /// and none may come if another process has finished those rows.
     fn end_idle_outages(&self, has_copies: impl Fn(&str) -> bool) {
-        for handler in self.outages.end_idle(has_copies) {
+        // A paused handler is not called either, and its last failure says nothing about the time when it is resumed.
+        let view = self.peers.view();
+        let is_called = |handler: &str| has_copies(handler) && !view.pauses(handler);
+        for handler in self.outages.end_idle(is_called) {
             self.policy.end_outage(handler);
         }
     }

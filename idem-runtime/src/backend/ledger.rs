@@ -117,6 +117,12 @@ impl LedgerSql {
         self.claim("(c.result IS NULL OR c.result NOT LIKE '!%')")
     }
 
+    /// The condition that the message's dead letter was dropped or archived.
+    #[cfg(all(feature = "effects", feature = "outbox"))]
+    pub(crate) fn message_is_discarded(self) -> String {
+        self.claim("c.result LIKE '!:discarded:%'")
+    }
+
     /// The condition that the message has a claim, in any state.
     pub(crate) fn has_claim(self) -> String {
         self.claim("1 = 1")

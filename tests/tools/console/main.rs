@@ -40,6 +40,7 @@ mod postgres {
     mod repairs;
     #[path = "../../support/rows_read.rs"]
     mod rows_read;
+    mod wording;
 }
 
 #[path = "."]
@@ -53,6 +54,7 @@ mod mysql {
     mod repairs;
     #[path = "../../support/rows_read.rs"]
     mod rows_read;
+    mod wording;
 }
 
 #[path = "."]
@@ -66,6 +68,7 @@ mod sqlite {
     mod repairs;
     #[path = "../../support/rows_read.rs"]
     mod rows_read;
+    mod wording;
 }
 
 /// Waits until the condition holds.

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use idem::Backend;
-use idem::effects::{Filter, Ledger, Status};
 
 use crate::commands::action;
 use crate::database::Database;
@@ -23,8 +22,7 @@ impl<'h> Repeats<'h> {
                 calls: None,
             };
         };
-        let unanswered = Filter::all().consumer(handler).status(Status::Unanswered);
-        let calls = Ledger::new(&database.pool).count(&unanswered).await.ok();
+        let calls = action::actions(database).calls_to_repeat(handler).await.ok();
         Self { handler, calls }
     }
 }

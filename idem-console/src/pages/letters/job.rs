@@ -12,7 +12,7 @@ use crate::app::App;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::summary::START_A_REPLAYER;
+use crate::summary::letters::START_A_REPLAYER;
 use crate::summary::replicas::awaits_replay;
 use crate::text::{self, count, number};
 use crate::view::parts::{Tone, banner, data, heading, name, post_button, time};

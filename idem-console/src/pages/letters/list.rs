@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use idem::Backend;
 use idem::failures::{Group, Letter, State};
+use idem::replicas::Replicas;
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -12,7 +13,7 @@ use crate::pages::letters::job;
 use crate::pages::rows;
 use crate::params::Params;
 use crate::reply::{Answer, Reply};
-use crate::summary::START_A_REPLAYER;
+use crate::summary::letters::{START_A_REPLAYER, need_replayer};
 use crate::text::{at_least, count, number};
 use crate::view::parts::{Tone, banner, empty, heading, hidden_fields, name, pager, select, split_page, time};
 use crate::visit::Visit;
@@ -47,7 +48,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     // Count at most one dead letter per consumer and state. That is enough to name the consumers, and to warn if some
     // dead letters are marked for replay while nothing replays them.
     let backlogs = app.letters.backlog(1).await?;
-    let lacks_replayer = backlogs.iter().any(|backlog| backlog.marked > 0) && !app.letters.has_active_worker().await?;
+    let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
+    let lacks_replayer = need_replayer(&backlogs, &replicas) && !app.letters.has_active_worker().await?;
     let consumers: Vec<String> = backlogs.into_iter().map(|backlog| backlog.consumer).collect();
 
     // Each unfinished bulk replay or drop gets a banner.

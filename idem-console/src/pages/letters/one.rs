@@ -4,6 +4,7 @@ use idem::Backend;
 use idem::effects::{self, Entry};
 use idem::failures::{Contents, Filter, Letter, State};
 use idem::operator::{LetterAction, LetterPlan, Record};
+use idem::replicas::Replicas;
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -13,7 +14,7 @@ use crate::pages::rows;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::summary::START_A_REPLAYER;
+use crate::summary::letters::START_A_REPLAYER;
 use crate::text::milliseconds;
 use crate::view::parts::{
     Tone, banner, error_card, exact_time, fact, headers_card, heading, message_link, name, post_button, time,
@@ -49,7 +50,10 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
         .await?;
 
     // Warn if the dead letter is marked for replay, but no worker is replaying any.
-    let lacks_replayer = letter.state == State::Replay && !app.letters.has_active_worker().await?;
+    let is_marked = letter.state == State::Replay;
+    let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
+    let is_paused = is_marked && replicas.is_paused_everywhere(&letter.consumer);
+    let lacks_replayer = is_marked && !is_paused && !app.letters.has_active_worker().await?;
     let headers = contents.received.headers().iter();
     let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), &value[..])).collect();
     let download = visit.url(format!("/letters/{id}/payload"));
@@ -57,6 +61,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
 
     let body = html! {
         (heading(Some((visit.url("/letters"), "Dead letters")), &title, &buttons(visit, letter, &replay)))
+        @if is_paused { (banner(Tone::Info, "Its handler is paused, so it waits until you resume that.")) }
         @if lacks_replayer { (banner(Tone::Warn, &format!("No replayer has started on it yet. {START_A_REPLAYER}"))) }
         div.columns {
             div {

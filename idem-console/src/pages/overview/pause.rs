@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use idem::Backend;
-use idem::effects::{Filter, Status};
 use idem::internal::HandlerSources;
 use idem::operator::Applied;
 use idem::operator::Disposition;
@@ -209,9 +208,8 @@ async fn switched<DB: Backend>(
     app.changed(visit, format!("{verb} {}", target.name()));
     let mut notice = Params::after(&format!("all-{verb}"), applied);
     if let Some(handler) = target.handler() {
-        let unanswered = Filter::all().consumer(handler).status(Status::Unanswered);
         // The ledger is missing if no handler has effects.
-        if let Ok(calls @ 1..) = app.ledger.count(&unanswered).await {
+        if let Ok(calls @ 1..) = app.actions(visit).calls_to_repeat(handler).await {
             notice = notice.with("repeats", calls);
         }
     }

@@ -19,7 +19,9 @@ pub struct HandlerSources {
 
 impl Replicas {
     /// Whether the handler has sources, and is paused on each of them, alone or with the whole source.
-    pub(crate) fn is_paused_everywhere(&self, handler: &str) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_paused_everywhere(&self, handler: &str) -> bool {
         let is_paused_whole = |address: &Address| {
             let mut pauses = self.pauses.iter();
             pauses.any(|pause| pause.address == *address && pause.handler.is_none())

@@ -5,6 +5,7 @@ use std::time::Duration;
 use idem::Policy;
 use idem::error::Marked;
 use idem::inbox::Filter;
+use idem::operator::Actions;
 use idem::prelude::*;
 use idem::replicas::Replicas;
 use idem_tests::Fixture;
@@ -83,4 +84,43 @@ async fn p16_an_outage_of_one_message_needs_attention_only_if_it_lasts_and_ends_
         .await;
     };
     Box::pin(first.run_until(story)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_an_outage_from_before_a_pause_is_not_reported_when_the_handler_is_resumed() {
+    let fixture = Fixture::<Db>::new().await;
+    let pool = fixture.pool(6).await;
+    let actions = Actions::new(&pool, "tests");
+    let policy = Policy::new();
+    let service = Service::new(&pool, "test")
+        .tenant(&idem::Tenant::new(fixture.name()).unwrap())
+        .state(IsReachable(false))
+        .policy(&policy)
+        .on("signed-up", mail)
+        .waive("durability");
+    let monitor = service.monitor();
+    let mut name = String::new();
+    let story = async {
+        until("the start", async || monitor.health().is_healthy()).await;
+        let mut tx = idem::begin(&pool).await.unwrap();
+        let inbox = Inbox::new(&pool, "test");
+        inbox.send(&mut tx, "m-1", Event::new("signed-up", &())).await.unwrap();
+        tx.commit().await.unwrap();
+        until("the outage", async || policy.outages().len() == 1).await;
+
+        name = Replicas::read(&pool).await.unwrap().processes.remove(0).service;
+        actions.pause_handler(&name, "brief-mails", "").await.unwrap();
+        until("the process to forget the outage", async || policy.outages().is_empty()).await;
+    };
+    Box::pin(service.run_until(story)).await.unwrap();
+
+    // The message still has the state of its last failure, two minutes ago.
+    let backdate = sqlx::raw_sql("UPDATE idem_inbox SET state = 'outage', waits_from = waits_from - 120000");
+    backdate.execute(&pool).await.unwrap();
+    actions.resume_handler(&name, "brief-mails").await.unwrap();
+    assert!(!attention(&pool).await.contains(&"inbox_outage"));
+
+    let backdate = sqlx::raw_sql("UPDATE idem_history SET acted_at = acted_at - 120000");
+    backdate.execute(&pool).await.unwrap();
+    assert!(attention(&pool).await.contains(&"inbox_outage"));
 }

@@ -9,6 +9,7 @@ use crate::features::history::entry::Action;
 use crate::features::history::recorder::{Recorder, Subject};
 use crate::features::inbox::announcements::wake;
 use crate::features::inbox::{Entry, Filter, State};
+use crate::features::replicas::Replicas;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::protocol::autonomous::{self, Transaction};
@@ -41,19 +42,6 @@ impl InboxAction {
             _ => true,
         }
     }
-
-    /// Describes what the action would do, in whole sentences.
-    #[must_use]
-    pub fn consequences(self) -> Vec<String> {
-        let sentences: &[&str] = match self {
-            Self::Run => &["Your service picks up the messages on its next poll. A failure counts as an attempt."],
-            Self::Drop => &[
-                "A dropped message is deleted permanently, and later messages with the same key run without it.",
-                "Dropping does not undo any effects, and does not stop another copy that its sender delivers later.",
-            ],
-        };
-        sentences.iter().map(ToString::to_string).collect()
-    }
 }
 
 /// The rows that an action would change.
@@ -68,6 +56,8 @@ pub struct InboxPlan {
     pub first: Vec<Entry>,
     /// The positions of the selected rows to which the action does not apply, with their states.
     pub spared: Vec<(i64, State)>,
+    /// How many of the rows a pause holds.
+    pub paused: u64,
 }
 
 impl InboxPlan {
@@ -79,6 +69,27 @@ impl InboxPlan {
             rows,
             first: Vec::new(),
             spared: Vec::new(),
+            paused: 0,
+        }
+    }
+
+    /// Describes what the action would do, in whole sentences.
+    #[must_use]
+    pub fn consequences(&self) -> Vec<String> {
+        const POLL: &str = "Your service picks up the messages on its next poll. A failure counts as an attempt.";
+        const PAUSE: &str = "until you resume their handler or source.";
+        match (self.action, self.paused) {
+            (InboxAction::Run, 0) => vec![POLL.to_owned()],
+            (InboxAction::Run, paused) if paused == self.rows.len() as u64 => {
+                vec![format!("The messages become due, but wait {PAUSE}")]
+            }
+            (InboxAction::Run, _) => vec![POLL.to_owned(), format!("Some of them are paused, and wait {PAUSE}")],
+            (InboxAction::Drop, _) => vec![
+                "A dropped message is deleted permanently, and later messages with the same key run without it."
+                    .to_owned(),
+                "Dropping does not undo any effects, and does not stop another copy that its sender delivers later."
+                    .to_owned(),
+            ],
         }
     }
 }
@@ -93,6 +104,8 @@ impl<DB: Backend> Actions<DB> {
         limit: usize,
     ) -> Result<InboxPlan, ActionError> {
         let mut plan = InboxPlan::restore(action, Vec::new());
+        // The table of pauses and the right to read it are optional.
+        let replicas = Replicas::read(&self.pool).await.unwrap_or_default();
         let mut left = limit;
         let mut after = 0;
         while left > 0 {
@@ -106,6 +119,7 @@ impl<DB: Backend> Actions<DB> {
                     continue;
                 }
                 plan.rows.push((entry.position, entry.attempt));
+                plan.paused += u64::from(replicas.is_paused(&entry.queue, entry.handler.as_deref()));
                 if plan.first.len() < NAMED {
                     plan.first.push(entry);
                 }

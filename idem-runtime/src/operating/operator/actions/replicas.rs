@@ -1,9 +1,14 @@
 //! Pauses and resumes a consumer or a handler on all replicas, and dismisses processes that are gone.
 
+use std::time::Duration;
+
 use crate::backend::Backend;
+use crate::backend::letters::span;
 use crate::backend::syntax::one_of;
+use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::features::dead_letters::queries::read_all;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Subject;
 use crate::features::replicas::Process;
@@ -12,7 +17,8 @@ use crate::features::replicas::statements::name;
 use crate::features::replicas::{Address, Pause, PauseOptions, Replicas};
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
-use crate::protocol::autonomous::Transaction;
+use crate::protocol::autonomous::{self, Transaction};
+use crate::protocol::connection::ConnectionGuard;
 
 /// The maximum length of the reason for a pause.
 const MOST_BYTES: usize = 500;
@@ -88,6 +94,23 @@ impl<DB: Backend> Actions<DB> {
         let [service, own] = [service, handler].map(|text| DB::SYNTAX.text(&name(text)));
         let delete = format!("DELETE FROM idem_pauses WHERE service = {service} AND handler = {own} AND handler <> ''");
         self.change_replicas(delete, Action::Resume, Some(handler), "").await
+    }
+
+    /// Returns the handlers and consumers that were resumed within this time, each with how long ago. There are none without the
+    /// history.
+    #[doc(hidden)]
+    pub async fn resumed_within(&self, time: Duration) -> Result<Vec<(String, Duration)>, Error> {
+        let now = DB::SYNTAX.now;
+        let select = format!(
+            "SELECT consumer, {now} - acted_at FROM idem_history WHERE acted_at >= (SELECT {now} - {}) AND action = '{}'",
+            time.as_millis(),
+            Action::Resume.name()
+        );
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let found = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, select).await?;
+        read_all(&found.unwrap_or_default(), |row| {
+            Ok((row.text(0)?, span(row.number(1)?)))
+        })
     }
 
     /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then

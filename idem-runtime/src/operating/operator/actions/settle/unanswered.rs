@@ -1,4 +1,4 @@
-//! Decides whether an unanswered call is at rest, so that an operator's "not done" cannot be overtaken by a request.
+//! Finds out whether an unanswered call will be repeated or is at rest, so that an operator's "not done" cannot be overtaken by a request.
 
 use sqlx::Pool;
 
@@ -7,10 +7,12 @@ use crate::backend::letters::span;
 use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
 use crate::features::dead_letters::entry::{Letter, State};
-use crate::features::dead_letters::queries::select;
-use crate::features::effects::entry::Entry;
+use crate::features::dead_letters::queries::{read_all, select};
+use crate::features::effects::entry::{Entry, Status};
+use crate::features::effects::filter::Filter;
 use crate::features::history::entry::Action;
 use crate::features::replicas::Replicas;
+use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{Objection, ObjectionKind};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -63,13 +65,44 @@ async fn is_given_up<DB: Backend>(pool: &Pool<DB>, entry: &Entry) -> Result<bool
         return Ok(true);
     }
 
-    // A drop from the inbox leaves no claim, but it is in the history.
-    let dropped = format!(
-        "{effect} AND EXISTS (SELECT 1 FROM idem_history AS h WHERE h.action = '{}' AND h.acted_at >= e.seen_at \
+    let dropped = format!("{effect} AND {}", is_dropped_from_inbox());
+    let dropped = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, dropped).await?;
+    Ok(dropped.is_some_and(|dropped| !dropped.rows.is_empty()))
+}
+
+/// Returns the condition that the message of the effect `e` was dropped from the inbox since its last delivery. That leaves no
+/// claim, but it is in the history.
+fn is_dropped_from_inbox() -> String {
+    format!(
+        "EXISTS (SELECT 1 FROM idem_history AS h WHERE h.action = '{}' AND h.acted_at >= e.seen_at \
            AND (h.message_id = e.message_id OR h.business_key = e.message_id) \
            AND (h.consumer IS NULL OR h.consumer = e.consumer))",
         Action::DropMessage.name()
-    );
-    let dropped = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, dropped).await?;
-    Ok(dropped.is_some_and(|dropped| !dropped.rows.is_empty()))
+    )
+}
+
+impl<DB: Backend> Actions<DB> {
+    /// Counts a handler's unanswered calls that a later delivery repeats with their stored requests. Those of dropped messages are
+    /// left out.
+    ///
+    /// # Errors
+    ///
+    /// If the database fails, or the ledger is missing.
+    pub async fn calls_to_repeat(&self, handler: &str) -> Result<u64, Error> {
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let ledger = autonomous::ledger(&mut guard).await?;
+        let unanswered = Filter::all().consumer(handler).status(Status::Unanswered);
+        let count = format!(
+            "SELECT count(*) FROM idem_effects AS e WHERE {} AND NOT {}",
+            unanswered.condition(DB::SYNTAX, &ledger.status()),
+            ledger.message_is_discarded()
+        );
+        let with_history = format!("{count} AND NOT {}", is_dropped_from_inbox());
+        let counted = match autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, with_history).await? {
+            Some(counted) => counted,
+            None => autonomous::run(&mut guard, count).await?,
+        };
+        let counts = read_all(&counted, |row| row.number(0))?;
+        Ok(counts.iter().sum::<i64>().unsigned_abs())
+    }
 }

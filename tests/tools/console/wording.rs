@@ -1,0 +1,79 @@
+//! What the tools say agrees with the tables: their texts know of pauses, their counts match the lists that they link to, and
+//! a timeline dates each failure.
+
+use idem::replicas::Presence;
+use idem::{Delivery, Received};
+use idem_console::Console;
+
+use super::Db;
+use super::repairs::{add_messages, charge};
+use crate::fronts::has;
+use crate::http::Site;
+use crate::pauses::report;
+use crate::store::Store;
+
+async fn open() -> (Store<Db>, Site) {
+    let store = Store::<Db>::new().await;
+    report(&store, "shop", &["shop"], Presence::Running).await;
+    let console = Site::of(Console::new(&store.pool)).await;
+    (store, console)
+}
+
+#[tokio::test]
+async fn p16_running_a_paused_handlers_messages_promises_no_poll() {
+    let (store, console) = open().await;
+    add_messages(&store, "evt", 2, "billing").await;
+    let delay = "UPDATE idem_inbox SET due_at = due_at + 3600000, state = 'failed'";
+    store.execute(delay).await;
+    let run = "inbox run --handler billing --dry-run";
+    has(&store.idem(run).done(), &["next poll"]);
+
+    store.idem("pause --handler billing").done();
+    let question = console.get("/inbox/run?handler=billing").await;
+    for text in [&store.idem(run).done(), &question.body] {
+        has(text, &["until you resume"]);
+        assert!(!text.contains("next poll"), "{text}");
+    }
+    let ran = console.post("/inbox/run", &question.form()).await;
+    let notice = console.get(ran.header("location")).await;
+    assert!(!notice.has(200, &["Made 2 messages due"]).body.contains("next poll"));
+}
+
+#[tokio::test]
+async fn p16_a_paused_handlers_marked_letters_do_not_ask_for_a_replayer() {
+    let (store, console) = open().await;
+    store.give_up("a", b"{}", "no").await;
+    store.idem("dead replay --all").done();
+    has(&store.idem("status").stdout, &["no replayer"]);
+
+    store.idem("pause --handler billing").done();
+    let letter = console.get("/letters/1").await;
+    letter.has(200, &["until you resume"]);
+    let list = console.get("/letters").await;
+    for text in [&letter.body, &list.body, &store.idem("status").stdout] {
+        assert!(!text.contains("replayer"), "{text}");
+    }
+
+    // Another handler's letters still need one.
+    let other = Delivery::of("mail", "b");
+    store.letters.put(other, &Received::new("{}"), "no").await.unwrap();
+    store.idem("dead replay --handler mail").done();
+    has(&store.idem("status").stdout, &["no replayer"]);
+}
+
+#[tokio::test]
+async fn p16_a_dropped_messages_call_is_not_said_to_be_repeated() {
+    let (store, console) = open().await;
+    add_messages(&store, "evt", 2, "billing").await;
+    for message in ["evt-0", "evt-1", "letter"] {
+        charge(&store, message, 500).await;
+    }
+    store.give_up("letter", b"{}", "503").await;
+    store.idem("dead drop --all --yes").done();
+    store.idem("inbox drop --id evt-0 --yes").done();
+
+    let repeated = ["1 unanswered call will be repeated"];
+    has(&store.idem("pause --handler billing").done(), &repeated);
+    let resumed = console.post("/resume", "service=shop&handler=billing").await;
+    console.get(resumed.header("location")).await.has(200, &repeated);
+}
