@@ -150,7 +150,7 @@ fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
             next_step: "Repeat the request or replay the message, or ask the provider and settle the effect. To settle it as not \
  done, first pause its handler, unless the message is dead or dropped.",
             command: "idem effects list --status unanswered",
-            page: "/effects?status=unanswered",
+            page: "/effects?status=unanswered&attention=1",
         },
         EffectTexts {
             status: Status::Uncertain,
@@ -175,7 +175,7 @@ fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
             next_step: "Replay the message or repeat the request to finish it, or undo the effect at the provider and \
                         record that.",
             command: "idem effects list --status stranded",
-            page: "/effects?status=stranded",
+            page: "/effects?status=stranded&attention=1",
         },
     ];
     let found = all.into_iter().filter_map(|texts| {

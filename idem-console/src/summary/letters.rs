@@ -27,7 +27,9 @@ pub(super) fn dead(backlogs: &[Backlog]) -> Option<Concern> {
     let what = format!("{} in {owners}", at_least(dead, may_be_more, "dead letter"));
     let next_step = "Fix the cause or correct the payload, and then replay.";
     let concern = Concern::new("letters", what, next_step).counting(dead, may_be_more);
-    Some(concern.shown_by("idem dead groups", "/letters", "Review dead letters"))
+    let has_marked = backlogs.iter().any(|backlog| backlog.marked > 0);
+    let page = if has_marked { "/letters?unmarked=1" } else { "/letters" };
+    Some(concern.shown_by("idem dead groups", page, "Review dead letters"))
 }
 
 /// Whether any letter is marked for replay whose handler is not paused.

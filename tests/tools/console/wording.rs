@@ -1,12 +1,13 @@
 //! What the tools say agrees with the tables: their texts know of pauses, their counts match the lists that they link to, and
 //! a timeline dates each failure.
 
+use idem::failures::Filter;
 use idem::replicas::Presence;
 use idem::{Delivery, Received};
 use idem_console::Console;
 
 use super::Db;
-use super::repairs::{add_messages, charge};
+use super::repairs::{add_messages, charge, let_timeouts_pass};
 use crate::fronts::has;
 use crate::http::Site;
 use crate::pauses::report;
@@ -76,4 +77,26 @@ async fn p16_a_dropped_messages_call_is_not_said_to_be_repeated() {
     has(&store.idem("pause --handler billing").done(), &repeated);
     let resumed = console.post("/resume", "service=shop&handler=billing").await;
     console.get(resumed.header("location")).await.has(200, &repeated);
+}
+
+#[tokio::test]
+async fn p16_the_overviews_counts_link_to_lists_of_as_many_rows() {
+    let (store, console) = open().await;
+    add_messages(&store, "evt", 1, "billing").await;
+    for message in ["evt-0", "lost"] {
+        charge(&store, message, 500).await;
+    }
+    let_timeouts_pass(&store).await;
+    let_timeouts_pass(&store).await;
+    for key in ["marked", "dead"] {
+        store.give_up(key, b"{}", "no").await;
+    }
+    store.letters.replay(&Filter::all().ids([1])).await.unwrap();
+
+    let overview = console.wait_for("/", "1 effect got no answer").await;
+    overview.has(200, &["1 dead letter in"]);
+    let effects = console.get(&overview.link("Settle effects")).await;
+    assert!(!effects.has(200, &[">lost<"]).body.contains(">evt-0<"));
+    let letters = console.get(&overview.link("Review dead letters")).await;
+    assert!(!letters.has(200, &["/letters/2\""]).body.contains("/letters/1\""));
 }

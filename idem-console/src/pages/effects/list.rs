@@ -30,6 +30,11 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         filter = filter.status(status);
     }
 
+    let needs_attention = visit.params.get("attention").is_some();
+    if needs_attention {
+        filter = filter.needing_attention();
+    }
+
     // `after` is the key of the previous page's last effect.
     if let Some(key) = visit.params.parsed("after")?
         && let Some(last) = app.ledger.show(&key).await?
@@ -60,6 +65,13 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         (heading(None, &html! { "Effects" }, &html! {}))
         p.lead { "Calls to other systems whose message has not been processed. Search for a message to see its applied effects." }
         (tabs(visit, &visit.params.only(&["status"]), "status", &all))
+        @if needs_attention {
+            p {
+                a.chip href=(visit.url_with("/effects", &visit.params.only(&["status"]))) title="Remove this filter" {
+                    "Only those that need attention ✕"
+                }
+            }
+        }
         section.card {
             @if !entries.is_empty() {
                 ul.rows { @for entry in &entries { li { (rows::effect(visit, entry)) } } }

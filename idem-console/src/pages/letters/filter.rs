@@ -8,7 +8,7 @@ use crate::params::Params;
 use crate::problem::Problem;
 
 /// The fields that make up a filter.
-pub(super) const FIELDS: [&str; 5] = ["consumer", "group", "state", "within", "up_to"];
+pub(super) const FIELDS: [&str; 6] = ["consumer", "group", "state", "unmarked", "within", "up_to"];
 
 pub(super) const STATES: [State; 4] = [State::Dead, State::Waiting, State::Replay, State::Archived];
 
@@ -23,6 +23,9 @@ pub(super) fn read(params: &Params, now: SystemTime) -> Result<Filter, Problem> 
     }
     if let Some(state) = params.choice("state", &STATES)? {
         filter = filter.state(state);
+    }
+    if params.get("unmarked").is_some() {
+        filter = filter.unmarked();
     }
     if let Some(hours) = params.parsed::<u16>("within")? {
         let since = now.checked_sub(Duration::from_hours(hours.into()));

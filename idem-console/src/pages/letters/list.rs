@@ -112,8 +112,8 @@ fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
             (select(visit, "State", "state", &states))
             (select(visit, "Last failure", "within", &times.map(|(value, label)| option(value, label))))
             button { "Filter" }
-            // These two filters are set by links. They have no control in the form, only a chip that removes them.
-            @for (field, label) in [("group", "One error"), ("up_to", "Older dead letters")] {
+            // These filters are set by links. They have no control in the form, only a chip that removes them.
+            @for (field, label) in [("group", "One error"), ("unmarked", "Not marked for replay"), ("up_to", "Older dead letters")] {
                 @if fields.get(field).is_some() {
                     a.chip href=(visit.url_with("/letters", &fields.without(field))) title="Remove this filter" { (label) " ✕" }
                 }

@@ -12,6 +12,7 @@ pub struct Filter {
     conditions: Conditions,
     status: Option<Status>,
     messages: Option<Vec<String>>,
+    pub(super) needs_attention: bool,
 }
 
 impl Filter {
@@ -21,6 +22,7 @@ impl Filter {
             conditions: Conditions::default(),
             status: None,
             messages: None,
+            needs_attention: false,
         }
     }
 
@@ -54,6 +56,12 @@ impl Filter {
     /// Only effects with this status.
     pub fn status(mut self, status: Status) -> Self {
         self.status = Some(status);
+        self
+    }
+
+    /// Only the effects that [`Ledger::needing_attention`](crate::effects::Ledger::needing_attention) counts.
+    pub fn needing_attention(mut self) -> Self {
+        self.needs_attention = true;
         self
     }
 

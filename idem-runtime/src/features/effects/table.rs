@@ -121,7 +121,7 @@ impl<DB: Backend> Ledger<DB> {
     /// A transient [`Error`] if the database fails, or the ledger has not been created.
     pub async fn list(&self, filter: &Filter, limit: u32) -> Result<Vec<Entry>, Error> {
         let status = self.status().await?;
-        self.entries(&status, &filter.condition(DB::SYNTAX, &status), limit)
+        self.entries(&status, &self.condition(filter, &status).await?, limit)
             .await
     }
 
@@ -131,7 +131,7 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// Those of [`list`](Self::list).
     pub async fn count(&self, filter: &Filter) -> Result<u64, Error> {
-        let condition = filter.condition(DB::SYNTAX, &self.status().await?);
+        let condition = self.condition(filter, &self.status().await?).await?;
         let query = format!("SELECT count(*) FROM idem_effects AS e WHERE {condition}");
         let counts = select(&self.pool, &query, |row| row.number(0)).await?;
         Ok(counts.iter().sum::<i64>().unsigned_abs())
@@ -165,20 +165,30 @@ impl<DB: Backend> Ledger<DB> {
 
         let ledger = self.sql().await?;
         let status = ledger.status();
-        let condition = format!("({} OR {status} <> 'unanswered')", ledger.is_quiet());
-        let mut counts = self.counts_where(&status, &condition).await?;
+        let counts = self.counts_where(&status, &needs_attention(ledger, "1 = 0")).await?;
 
         // Reading the inbox may take long, so only do it if it can change the result.
         if (counts.iter()).any(|(status, _)| matches!(status, Status::Unanswered | Status::Stranded)) {
-            let mut guard = ConnectionGuard::acquire(&self.pool).await?;
-            let is_retried = guard.run(|conn| is_retried::<DB>(conn, ledger)).await;
-            drop(guard);
-            let is_retried = is_retried.map_err(Error::at_letters)?;
-            let condition = format!("{condition} AND NOT ({status} IN ('unanswered', 'stranded') AND {is_retried})");
-            counts = self.counts_where(&status, &condition).await?;
+            return self.counts_where(&status, &self.needs_attention(ledger).await?).await;
         }
-        counts.retain(|(status, _)| status.is_unsettled() && *status != Status::InFlight);
         Ok(counts)
+    }
+
+    async fn condition(&self, filter: &Filter, status: &str) -> Result<String, Error> {
+        let condition = filter.condition(DB::SYNTAX, status);
+        if !filter.needs_attention {
+            return Ok(condition);
+        }
+        Ok(format!(
+            "{condition} AND {}",
+            self.needs_attention(self.sql().await?).await?
+        ))
+    }
+
+    async fn needs_attention(&self, ledger: LedgerSql) -> Result<String, Error> {
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let is_retried = guard.run(|conn| is_retried::<DB>(conn, ledger)).await;
+        Ok(needs_attention(ledger, &is_retried.map_err(Error::at_letters)?))
     }
 
     async fn counts_where(&self, status: &str, condition: &str) -> Result<Vec<(Status, u64)>, Error> {
@@ -361,4 +371,14 @@ impl<DB: Backend> DeadLetters<DB> {
         }
         Ok(found)
     }
+}
+
+/// Returns the condition that an effect needs attention. `is_retried` is the condition that its message is delivered again.
+fn needs_attention(ledger: LedgerSql, is_retried: &str) -> String {
+    format!(
+        "CASE {} WHEN 'uncertain' THEN 1 = 1 WHEN 'too_old' THEN 1 = 1 WHEN 'stranded' THEN NOT ({is_retried}) \
+           WHEN 'unanswered' THEN {} AND NOT ({is_retried}) ELSE 1 = 0 END",
+        ledger.status(),
+        ledger.is_quiet()
+    )
 }
