@@ -95,7 +95,7 @@ impl From<&Applied> for Outcome {
 
 /// Returns notes on the items that were skipped, each starting with a line break. `count` words a number of items, as
 /// in "3 events".
-pub(super) fn notes(applied: &Applied, count: fn(u64) -> String) -> String {
+pub(super) fn notes(applied: &Applied, count: impl Fn(u64) -> String) -> String {
     let reasons = [
         (Disposition::Already, "for which this was already done"),
         (
@@ -108,6 +108,17 @@ pub(super) fn notes(applied: &Applied, count: fn(u64) -> String) -> String {
         ),
     ];
     let mut lines = Vec::new();
+    if let out_of_turn @ 1.. = applied.count(Disposition::OutOfTurn) {
+        let skipped = text::count(
+            out_of_turn,
+            "dead letter was skipped because it is",
+            "dead letters were skipped because they are",
+        );
+        lines.push(format!(
+            "{skipped} out of order: under `gapless`, the earlier versions have to be processed or dropped first; `idem dead \
+             list --key KEY` shows their dead letters"
+        ));
+    }
     for (disposition, reason) in reasons {
         let items: Vec<String> = applied.with(disposition).iter().map(i64::to_string).collect();
         if !items.is_empty() {

@@ -10,7 +10,8 @@ use idem::replicas::Replicas;
 use serde_json::{Value, json};
 
 use super::action::{self, Outcome, actions, explain};
-use super::shared::{Bytes, beginning_with, confirm};
+use super::change::{self, Request};
+use super::shared::{Bytes, TableAccess, beginning_with};
 use crate::args::{InboxAction, MessageChangeArgs};
 use crate::database::Database;
 use crate::failure::Failure;
@@ -212,72 +213,55 @@ fn list(
     Report::new(text, &json!({ "messages": document, "has_more": has_more }))
 }
 
-/// Runs `idem inbox run` or `idem inbox drop`, which make waiting messages due now or delete them. Asks for
-/// confirmation unless `--yes` is given. The exit code is `Code::No` if a message changed in the meantime, and was
-/// skipped.
+/// Runs `idem inbox run` or `idem inbox drop`, which make waiting messages due now or delete them.
 async fn change<DB: Backend>(
     database: &Database<DB>,
     change: Change,
     args: &MessageChangeArgs,
 ) -> Result<Report, Failure> {
-    let (verb, done) = match change {
-        Change::Run => ("Run", "made due"),
-        Change::Drop => ("Drop", "dropped"),
-    };
-
-    let actions = actions(database);
-    let explain = explain(database.explain(RIGHTS), &[]);
-    let plan = actions.plan_inbox(change, &args.filter.filter(), usize::MAX).await;
-    let plan = plan.map_err(&explain)?;
-    let document = |messages, outcome| ChangeDocument {
-        dry_run: args.dry_run,
-        messages,
-        outcome,
-    };
-
-    // Prepare a note on the messages that match the filter, but are in a state to which the action does not apply.
-    let spared: Vec<String> = plan
-        .spared
-        .iter()
-        .map(|(at, state)| format!("{at} ({})", state.name()))
-        .collect();
-    let spared = if spared.is_empty() {
-        String::new()
-    } else {
-        action::note(format_args!("this does not apply to {}", text::list(&spared)))
-    };
+    let inbox = TableAccess::open((), database, RIGHTS).await?;
+    let plan = actions(database)
+        .plan_inbox(change, &args.filter.filter(), usize::MAX)
+        .await;
+    let plan = plan.map_err(explain(inbox.explain(), &[]))?;
 
     let selected = plan.rows.len() as u64;
-    let line = |entry: &Entry| format!("\n  {} for {}", name(entry), handler(entry.handler.as_deref()));
-    let mut names: String = plan.first.iter().map(line).collect();
-    if plan.rows.len() > plan.first.len() {
+    let mut selection = match selected {
+        0 => "no waiting message matches".to_owned(),
+        _ => count(selected),
+    };
+    for entry in &plan.first {
         write!(
-            names,
-            "\n  and {} more",
-            text::number(plan.rows.len() - plan.first.len())
+            selection,
+            "\n  {} for {}",
+            name(entry),
+            handler(entry.handler.as_deref())
         )
         .ok();
     }
-    let preface = format!(
-        "{}{names}\n{}{spared}",
-        count(selected),
-        action::sentences(&plan.consequences(), &[])
-    );
-    if selected == 0 {
-        return Report::new(
-            format!("no message was {done}{spared}"),
-            &document(0, Outcome::default()),
-        );
-    } else if args.dry_run {
-        let text = format!("{preface}\nnothing was changed (--dry-run)");
-        return Report::new(text, &document(selected, Outcome::default()));
-    } else if !args.yes {
-        let question = format!("{verb} {} in {}?", count(selected), database.target);
-        confirm("this command asks for confirmation", &preface, &question, done)?;
+    if let more @ 1.. = plan.rows.len() - plan.first.len() {
+        write!(selection, "\n  and {} more", text::number(more)).ok();
     }
-
-    let applied = actions.apply_inbox(&plan).await.map_err(&explain)?;
-    let changed = applied.count(Disposition::Done);
-    let text = format!("{}: {done}{spared}{}", count(changed), action::notes(&applied, count));
-    Ok(Report::new(text, &document(changed, Outcome::from(&applied)))?.yes_if(applied.is_complete()))
+    let spared = plan.spared.iter().map(|(at, state)| format!("{at} ({})", state.name()));
+    let notes = match &spared.collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        spared => action::note(format_args!("this does not apply to {}", text::list(spared))),
+    };
+    let request = Request {
+        dry_run: args.dry_run,
+        yes: args.yes,
+        selection,
+        notes,
+    };
+    let ending = change::run(&inbox, &plan, request).await?;
+    let document = ChangeDocument {
+        dry_run: args.dry_run,
+        messages: if args.dry_run {
+            selected
+        } else {
+            ending.count(Disposition::Done)
+        },
+        outcome: ending.outcome(),
+    };
+    ending.report(&document)
 }

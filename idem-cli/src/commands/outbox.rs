@@ -19,19 +19,18 @@ use events::Events;
 /// Finds the mistakes in the arguments of `idem outbox` that can be found without a database.
 pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure> {
     // Check the options of `show`. The remaining checks only concern commands that change events.
-    let (change, args) = match action {
+    let (verb, change, args) = match action {
         OutboxAction::Show {
             position,
             sent,
             payload: true,
         } if is_json => return Err(not_as_json(&read::show_command(*position, *sent))),
-        OutboxAction::Retry(args) => (EventAction::Retry, args),
-        OutboxAction::Drop(args) => (EventAction::Drop, &args.change),
-        OutboxAction::Resend(args) => (EventAction::Resend, &args.change),
+        OutboxAction::Retry(args) => ("retry", EventAction::Retry, args),
+        OutboxAction::Drop(args) => ("drop", EventAction::Drop, &args.change),
+        OutboxAction::Resend(args) => ("resend", EventAction::Resend, &args.change),
         OutboxAction::Status | OutboxAction::List { .. } | OutboxAction::Show { .. } => return Ok(()),
     };
 
-    let verb = change::words(change).verb;
     if args.filter.is_empty() && !args.all {
         return Err(Failure::usage(format!("no events were selected to {verb}"))
             .remedy("name their positions, or add a filter such as --topic or --state, or `--all`"));

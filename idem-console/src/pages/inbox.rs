@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::inbox::{Entry, Filter, Group, State};
-use idem::operator::{Disposition, InboxAction, InboxPlan};
+use idem::operator::{InboxAction, InboxPlan};
 use idem::replicas::Replicas;
 use maud::{Markup, html};
 use tokio::time::timeout;
 
 use crate::app::App;
+use crate::pages::confirmation::{self, Question};
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::summary::waiting::{Total, first_rows};
 use crate::text::{self, at_least, count, number};
-use crate::view::parts::{
-    Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, pager, split_page, time,
-};
+use crate::view::parts::{Tone, badge, banner, data, empty, heading, message_link, name, pager, split_page, time};
 use crate::visit::Visit;
 
 const FIELDS: [&str; 6] = ["inbox", "handler", "for", "routed_to", "state", "position"];
@@ -256,44 +255,33 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
     }
 
     let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
-    let is_drop = action == InboxAction::Drop;
-    let label = format!(
-        "{} {}",
-        if is_drop { "Drop" } else { "Run" },
-        count(plan.rows.len() as u64, "message")
-    );
-    let rows: Vec<String> = plan
+    let rows = plan
         .rows
         .iter()
-        .map(|(position, attempt)| format!("{position}:{attempt}"))
-        .collect();
-    let back = visit.url_with("/inbox", &visit.params.only(&FIELDS).without("position"));
-
-    let body = html! {
-        div.focus {
-            (heading(Some((back.clone(), "Inbox")), &html! { (label) "?" }, &html! {}))
-            form.card method="post" action=(visit.url(&visit.path)) {
-                (hidden_fields(&Params::single("rows", rows.join(" "))))
-                div.pad.text {
-                    (consequences(&plan.consequences(), &[]))
-                    @if !plan.spared.is_empty() {
-                        p { "This leaves out " (count(plan.spared.len() as u64, "message")) " that your service has taken"
-                            @if !is_drop { ", or that need no help to run" } "." }
-                    }
-                    // The plan has reached its limit. `spared` has the matches to which the action does not apply.
-                    @if plan.rows.len() + plan.spared.len() == MOST {
-                        (banner(Tone::Info, &format!("More messages may match. This only applies to the first {}.", number(MOST as u64))))
-                    }
-                }
-                div.foot { a.button href=(back) { "Cancel" } button.primary.danger[is_drop] { (label) } }
+        .map(|(position, attempt)| format!("{position}:{attempt}"));
+    let question = Question {
+        back: (
+            visit.url_with("/inbox", &visit.params.only(&FIELDS).without("position")),
+            "Inbox",
+        ),
+        fields: Params::single("rows", rows.collect::<Vec<_>>().join(" ")),
+        notes: html! {
+            @if !plan.spared.is_empty() {
+                p { "This leaves out " (count(plan.spared.len() as u64, "message")) " that your service has taken"
+                    @if action == InboxAction::Run { ", or that need no help to run" } "." }
             }
-            section.card {
-                h2 { @if plan.rows.len() > plan.first.len() { "The first " (plan.first.len()) } @else { "Selected" } }
-                ul.rows { @for entry in &plan.first { li { (summary(visit, entry, &replicas)) } } }
+            // The plan has reached its limit. `spared` has the matches to which the action does not apply.
+            @if plan.rows.len() + plan.spared.len() == MOST {
+                (banner(Tone::Info, &format!("More messages may match. This only applies to the first {}.", number(MOST as u64))))
             }
-        }
+        },
+        sample: plan
+            .first
+            .iter()
+            .map(|entry| summary(visit, entry, &replicas))
+            .collect(),
     };
-    Ok(Reply::page(label, body))
+    Ok(confirmation::ask(visit, &plan, question))
 }
 
 /// Runs or drops the waiting messages that the visitor has confirmed, and redirects to the inbox's page.
@@ -304,7 +292,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: In
         Some((position.parse().ok()?, attempt.parse().ok()?))
     };
 
-    let rows: Option<Vec<_>> = visit
+    let rows: Option<Vec<(i64, u32)>> = visit
         .params
         .get("rows")
         .unwrap_or_default()
@@ -314,21 +302,13 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: In
     let rows = rows.filter(|rows| rows.len() <= MOST);
     let rows = rows.ok_or_else(|| Problem::bad_request("The list of messages is malformed or too long."))?;
 
-    // A message that has been tried again or removed since then is skipped, and reported as `Changed`.
-    let applied = app
-        .actions(visit)
-        .apply_inbox(&InboxPlan::restore(action, rows))
-        .await?;
+    let tried: Vec<i64> = rows.iter().map(|(position, _)| *position).collect();
+    let details = format!("of the inbox (tried positions: {})", text::some_of(&tried));
+    let done = if action == InboxAction::Drop { "dropped" } else { "ran" };
+    let plan = InboxPlan::restore(action, rows);
+    let notice = confirmation::apply(app, visit, &plan, [done, &details], &format!("inbox-{done}")).await?;
 
-    // Log the change, and pass the counts to the next page, which shows them in a notice.
-    let done = applied.with(Disposition::Done);
-    let verb = if action == InboxAction::Drop { "dropped" } else { "ran" };
-    let messages = count(done.len() as u64, "message");
-    app.changed(
-        visit,
-        format!("{verb} {messages} of the inbox (positions: {})", text::some_of(&done)),
-    );
-    let notice = Params::after(&format!("inbox-{verb}"), &applied).with("changed", done.len());
-    let notice = notice.with("spared", applied.count(Disposition::Changed));
+    // A message that has run in the meantime needs no mention.
+    let notice = notice.without("already");
     Ok(Reply::Redirect(visit.url_with("/inbox", &notice)))
 }

@@ -44,6 +44,7 @@ pub use crate::operating::operator::rates::Rate;
 pub use crate::operating::{
     operator::actions::Actions,
     operator::actions::adopt::AdoptionPlan,
+    operator::actions::change::{Change, Preview, Progress},
     operator::actions::correct::CorrectionPlan,
     operator::actions::erase::ErasurePlan,
     operator::actions::events::{EventAction, EventGroup, EventPlan},

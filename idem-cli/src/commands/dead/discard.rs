@@ -4,22 +4,21 @@ use std::fmt::Write as _;
 
 use idem::Backend;
 use idem::effects::Entry;
-use idem::operator::{Applied, Disposition, LetterAction};
-use indicatif::ProgressBar;
+use idem::operator::{Disposition, LetterAction};
 use serde::Serialize;
 
 use super::jobs;
-use super::letters::{Letters, count, note_unmatched};
+use super::letters::{Letters, note_unmatched};
 use super::list::{self, GroupJson};
 use crate::args::DiscardArgs;
-use crate::commands::action::{self, Outcome, actions, explain};
+use crate::commands::action::{Outcome, actions, explain};
+use crate::commands::change::{self, Request};
 use crate::commands::effects::EntryJson;
-use crate::commands::shared::confirm;
-use crate::failure::{Code, Failure};
+use crate::failure::Failure;
 use crate::report::Report;
-use crate::{terminal, text};
+use crate::text;
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 struct Document<'g> {
     dry_run: bool,
     selected: u64,
@@ -47,74 +46,47 @@ pub(super) async fn run<DB: Backend>(
     action: LetterAction,
 ) -> Result<Report, Failure> {
     let change = &args.change;
-    let (done, verb, preposition) = match action {
-        LetterAction::Archive => ("archived", "Archive", "in"),
-        _ => ("dropped", "Drop", "from"),
-    };
-
-    // Plan the action, which changes nothing yet. `groups` summarizes the selection by error, and `document` is the
-    // output for `--json`.
-    let actions = actions(letters.database);
     let filter = letters.filter(&change.filter);
-    let plan = actions.plan_letters(action, &filter, usize::MAX).await;
+    let plan = actions(letters.database)
+        .plan_letters(action, &filter, usize::MAX)
+        .await;
     let plan = plan.map_err(explain(letters.explain(), &[]))?;
     let groups = letters.table.groups(&filter).await.map_err(letters.explain())?;
-    let mut document = Document {
+
+    let selected = plan.selected();
+    let selection = if selected == 0 {
+        letters.none(&change.filter).await?
+    } else {
+        note_unmatched(&change.filter, selected);
+        list::summary(&groups)
+    };
+    let request = Request {
         dry_run: change.dry_run,
-        selected: plan.selected(),
+        yes: args.yes,
+        selection,
+        notes: left_behind(&plan.effects),
+    };
+    let mut ending = change::run(letters, &plan, request).await?;
+    let mut reached = 0;
+    if let Some(applied) = &ending.applied {
+        reached = applied.items.len() as u64;
+        ending.text += &jobs::cut_short(applied, selected);
+    }
+
+    let discarded = ending.count(Disposition::Done);
+    let out_of_turn = ending.count(Disposition::OutOfTurn);
+    let document = Document {
+        dry_run: change.dry_run,
+        selected,
+        discarded,
+        out_of_turn,
+        changed: reached - discarded - out_of_turn,
         groups: groups.iter().map(GroupJson::from).collect(),
         effects: plan.effects.iter().map(EntryJson::from).collect(),
         resent: &plan.resent,
-        ..Document::default()
+        outcome: ending.outcome(),
     };
-
-    if document.selected == 0 {
-        terminal::note(letters.none(&change.filter).await?);
-        return Ok(Report::new("", &document)?.code(Code::No));
-    }
-
-    // Mention the given ids that match nothing. Then describe the selection, the consequences, and the calls to
-    // external APIs that these messages have already made.
-    note_unmatched(&change.filter, document.selected);
-    let selected = count(document.selected);
-    let consequences = action::sentences(&plan.consequences(), &plan.warnings());
-    let preface = format!(
-        "{}\n\n{consequences}{}",
-        list::summary(&groups),
-        left_behind(&plan.effects)
-    );
-    if change.dry_run {
-        let text = format!("{preface}\n{selected} would be {done}; nothing was changed (--dry-run)");
-        return Report::new(text, &document);
-    }
-
-    if !args.yes {
-        let question = format!("{verb} {selected} {preposition} {}?", letters.database.target);
-        confirm("this command asks for confirmation", &preface, &question, done)?;
-    }
-
-    let bar = ProgressBar::new(document.selected);
-    let applied = actions.apply_letters(&plan, |items| bar.inc(items.len() as u64)).await;
-    bar.finish_and_clear();
-    let applied = applied.map_err(explain(letters.explain_half_way(done), &[]))?;
-
-    // Count the results. `OutOfTurn` means that an earlier version of the key has to be dealt with first. Any other
-    // dead letter was skipped because someone else had changed it.
-    document.discarded = applied.count(Disposition::Done);
-    document.out_of_turn = applied.count(Disposition::OutOfTurn);
-    document.changed = (applied.items.len() as u64).saturating_sub(document.discarded + document.out_of_turn);
-    document.outcome = Outcome::from(&applied);
-
-    // The action may also have been stopped from another process before it reached every dead letter.
-    let mut text = outcome(&applied, done) + &jobs::cut_short(&applied, document.selected);
-    let is_complete = applied.is_complete() && applied.items.len() as u64 == document.selected;
-
-    // With `--yes`, no prompt has shown the description, so print it now.
-    if args.yes && document.discarded > 0 {
-        text = format!("{preface}\n{text}");
-    }
-
-    Ok(Report::new(text, &document)?.yes_if(is_complete))
+    ending.report(&document)
 }
 
 /// Lists the effects of the discarded messages, which happened or may have, so that the operator can check them with
@@ -141,21 +113,4 @@ fn left_behind(effects: &[Entry]) -> String {
         out.push_str("\n`idem effects settle` records the outcome of each.");
     }
     out
-}
-
-fn outcome(applied: &Applied, done: &str) -> String {
-    let mut out = format!("{done} {}", count(applied.count(Disposition::Done)));
-    if let out_of_turn @ 1.. = applied.count(Disposition::OutOfTurn) {
-        out += &action::note(format_args!(
-            "{} out of order: under `gapless`, the earlier versions have to be processed or dropped first; `idem dead \
-             list --key KEY` shows their dead letters",
-            text::count(
-                out_of_turn,
-                "dead letter was skipped because it is",
-                "dead letters were skipped because they are"
-            )
-        ));
-    }
-
-    out + &action::notes(applied, count)
 }

@@ -1,18 +1,19 @@
 //! Retries, drops and resends events. A drop or a resend asks for confirmation first.
 
 use idem::Backend;
-use idem::operator::{Disposition, EventAction, EventPlan};
+use idem::operator::{EventAction, EventPlan};
 use idem::outbox::State;
 use maud::html;
 
 use crate::app::App;
+use crate::pages::confirmation::{self, Question};
 use crate::pages::outbox::filter::{self, FIELDS};
 use crate::pages::rows;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::text::{count, number, some_of};
-use crate::view::parts::{Tone, banner, consequences, heading, hidden_fields};
+use crate::text::{number, some_of};
+use crate::view::parts::{Tone, banner};
 use crate::visit::Visit;
 
 /// The most events that one confirmation covers. Its form lists each of them, so no other event is ever changed.
@@ -55,34 +56,17 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
     let first = plan.events.iter().take(5).map(|(position, _)| *position);
     let first = filter::read(&params.only(&["state"]))?.positions(first);
     let first = app.outbox.list(&first, 5).await?;
-    let label = format!(
-        "{} {}",
-        if is_drop { "Drop" } else { "Resend" },
-        count(plan.events.len() as u64, "event")
-    );
-    let back = visit.url_with("/outbox", &params.only(&FIELDS));
-
-    let body = html! {
-        div.focus {
-            (heading(Some((back.clone(), "Outbox")), &html! { (label) "?" }, &html! {}))
-            form.card method="post" action=(visit.url(&visit.path)) {
-                // Send each event's position and state along. `newest` keeps an event that is sent again meanwhile from
-                // being resent.
-                (hidden_fields(&by_state(&plan.events).with("newest", plan.newest_sent)))
-                div.pad.text {
-                    (consequences(&plan.consequences(), &[]))
-                    p { "Events that change after this page was loaded are skipped." }
-                    @if plan.has_more { (banner(Tone::Info, &format!("More events match. This only applies to the first {}.", number(MOST as u64)))) }
-                }
-                div.foot { a.button href=(back) { "Cancel" } button.primary.danger[is_drop] { (label) } }
-            }
-            section.card {
-                h2 { @if plan.events.len() > first.len() { "The first " (first.len()) } @else { "Selected" } }
-                ul.rows { @for entry in &first { li { (rows::event(visit, entry)) } } }
-            }
-        }
+    let question = Question {
+        back: (visit.url_with("/outbox", &params.only(&FIELDS)), "Outbox"),
+        // `newest` keeps an event that is sent again meanwhile from being resent.
+        fields: by_state(&plan.events).with("newest", plan.newest_sent),
+        notes: html! {
+            p { "Events that change after this page was loaded are skipped." }
+            @if plan.has_more { (banner(Tone::Info, &format!("More events match. This only applies to the first {}.", number(MOST as u64)))) }
+        },
+        sample: first.iter().map(|entry| rows::event(visit, entry)).collect(),
     };
-    Ok(Reply::page(label, body))
+    Ok(confirmation::ask(visit, &plan, question))
 }
 
 /// Encodes the planned events as form fields: one field for each state, with the positions of its events.
@@ -126,48 +110,8 @@ async fn apply<DB: Backend>(app: &App<DB>, visit: &Visit, plan: &EventPlan) -> A
         EventAction::Drop => "dropped",
         EventAction::Resend => "resent",
     };
-
-    // Count the changes as they are committed, so that the number is known even if a later transaction fails.
-    let mut changed = 0;
-    let count_changes = |items: &[(i64, Disposition)]| {
-        changed += items
-            .iter()
-            .filter(|(_, disposition)| *disposition == Disposition::Done)
-            .count();
-    };
-
-    let applied = app
-        .actions(visit)
-        .apply_events(plan, count_changes)
-        .await
-        .map_err(Problem::from);
-
-    // Log what was done, also after an error.
-    let events = count(changed as u64, "event");
-    let ending = applied
-        .as_ref()
-        .err()
-        .map(|problem| format!(", and stopped: {}", problem.title));
     let tried: Vec<i64> = plan.events.iter().map(|(position, _)| *position).collect();
-    app.changed(
-        visit,
-        format!(
-            "{done} {events} (tried positions: {}){}",
-            some_of(&tried),
-            ending.unwrap_or_default()
-        ),
-    );
-
-    let applied = applied.map_err(|problem| Problem {
-        remedy: format!("At least {events} had been {done} by then. {}", problem.remedy),
-        ..problem
-    })?;
-
-    // Pass the counts to the next page, including the events that needed no change and those that had changed
-    // meanwhile.
-    let notice = Params::after(done, &applied)
-        .with("changed", changed)
-        .with("already", applied.count(Disposition::Already))
-        .with("spared", applied.count(Disposition::Changed));
+    let details = format!("(tried positions: {})", some_of(&tried));
+    let notice = confirmation::apply(app, visit, plan, [done, &details], done).await?;
     Ok(Reply::Redirect(visit.url_with("/outbox", &notice)))
 }

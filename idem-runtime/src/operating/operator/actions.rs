@@ -2,6 +2,7 @@
 
 mod accept;
 pub(super) mod adopt;
+pub(super) mod change;
 pub(super) mod correct;
 pub(super) mod erase;
 pub(super) mod events;

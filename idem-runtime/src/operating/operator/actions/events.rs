@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
+use futures_util::future::BoxFuture;
+
 use crate::backend::Backend;
 use crate::backend::route::tenant_of;
 use crate::backend::syntax::one_of;
@@ -16,6 +18,7 @@ use crate::features::outbox::entry::State;
 use crate::features::outbox::filter::Filter;
 use crate::features::outbox::table::Outbox;
 use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::change::{Change, Preview, Progress};
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind};
 use crate::protocol::autonomous::Transaction;
 
@@ -117,6 +120,33 @@ impl EventPlan {
             ],
         };
         sentences.iter().map(ToString::to_string).collect()
+    }
+}
+
+impl Change for EventPlan {
+    fn preview(&self) -> Preview {
+        let (verb, done) = match self.action {
+            EventAction::Retry => ("Retry", "made due"),
+            EventAction::Drop => ("Drop", "dropped"),
+            EventAction::Resend => ("Resend", "put back"),
+        };
+        Preview {
+            verb,
+            done,
+            noun: "event",
+            selected: self.events.len() as u64,
+            deletes: self.action == EventAction::Drop,
+            consequences: self.consequences(),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn apply<'a, DB: Backend>(
+        &'a self,
+        actions: &'a Actions<DB>,
+        progress: Progress<'a>,
+    ) -> BoxFuture<'a, Result<Applied, ActionError>> {
+        Box::pin(actions.apply_events(self, progress))
     }
 }
 

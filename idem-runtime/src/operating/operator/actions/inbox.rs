@@ -1,5 +1,7 @@
 //! Runs the inbox's messages ahead of their time, or drops them.
 
+use futures_util::future::BoxFuture;
+
 use crate::backend::Backend;
 use crate::backend::route::tenant_of;
 use crate::backend::syntax::one_of;
@@ -11,6 +13,7 @@ use crate::features::inbox::announcements::wake;
 use crate::features::inbox::{Entry, Filter, State};
 use crate::features::replicas::Replicas;
 use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::change::{Change, Preview, Progress};
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::protocol::autonomous::{self, Transaction};
 
@@ -94,6 +97,32 @@ impl InboxPlan {
     }
 }
 
+impl Change for InboxPlan {
+    fn preview(&self) -> Preview {
+        let (verb, done) = match self.action {
+            InboxAction::Run => ("Run", "made due"),
+            InboxAction::Drop => ("Drop", "dropped"),
+        };
+        Preview {
+            verb,
+            done,
+            noun: "message",
+            selected: self.rows.len() as u64,
+            deletes: self.action == InboxAction::Drop,
+            consequences: self.consequences(),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn apply<'a, DB: Backend>(
+        &'a self,
+        actions: &'a Actions<DB>,
+        progress: Progress<'a>,
+    ) -> BoxFuture<'a, Result<Applied, ActionError>> {
+        Box::pin(actions.change_inbox(self, progress))
+    }
+}
+
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
     /// Plans an action on the first `limit` rows that the filter selects.
@@ -131,6 +160,10 @@ impl<DB: Backend> Actions<DB> {
 
     /// Applies the plan in short transactions. It skips a row that a process took or tried after the plan was made.
     pub async fn apply_inbox(&self, plan: &InboxPlan) -> Result<Applied, ActionError> {
+        self.change_inbox(plan, &mut |_| {}).await
+    }
+
+    async fn change_inbox(&self, plan: &InboxPlan, progress: Progress<'_>) -> Result<Applied, ActionError> {
         let recorder = self.recorder(Step::Inbox).await?;
         let mut applied = Applied::new(recorder.is_active);
         // Work from the last chunk to the first. The messages of one key run in order, so as soon as the first of them
@@ -147,6 +180,7 @@ impl<DB: Backend> Actions<DB> {
             let items = tx.end(changed, Error::at_inbox).await?;
             copies.retain(|copy| items.contains(&(copy.position, Disposition::Done)));
             self.end_retries(&copies).await;
+            progress(&items);
             applied.items.extend(items);
         }
         applied.items.sort_by_key(|(position, _)| *position);

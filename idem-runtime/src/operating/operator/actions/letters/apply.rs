@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use futures_util::future::BoxFuture;
+
 use crate::backend::Backend;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
@@ -12,6 +14,7 @@ use crate::features::dead_letters::mark;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Recorder;
 use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::change::{Change, Preview, Progress};
 use crate::operating::operator::actions::jobs::run::JobRun;
 use crate::operating::operator::actions::letters::plan::{LetterAction, LetterPlan};
 use crate::operating::operator::actions::letters::row::{CHUNK, PlannedLetter, count_copies, lock};
@@ -20,6 +23,33 @@ use crate::protocol::autonomous::{self, Transaction};
 
 /// The aggregates, by consumer and key, of which the current plan has already discarded a version.
 type SkippedAggregates = HashSet<(Option<String>, Option<String>)>;
+
+impl Change for LetterPlan {
+    fn preview(&self) -> Preview {
+        let (verb, done) = match self.action {
+            LetterAction::Replay(_) => ("Replay", "marked for replay"),
+            LetterAction::Drop => ("Drop", "dropped"),
+            LetterAction::Archive => ("Archive", "archived"),
+        };
+        Preview {
+            verb,
+            done,
+            noun: "dead letter",
+            selected: self.selected(),
+            deletes: self.action == LetterAction::Drop,
+            consequences: self.consequences(),
+            warnings: self.warnings(),
+        }
+    }
+
+    fn apply<'a, DB: Backend>(
+        &'a self,
+        actions: &'a Actions<DB>,
+        progress: Progress<'a>,
+    ) -> BoxFuture<'a, Result<Applied, ActionError>> {
+        Box::pin(actions.apply_letters(self, progress))
+    }
+}
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
