@@ -45,6 +45,10 @@ pub(crate) struct ListArgs {
     /// How many effects to show
     #[arg(long, value_name = "EFFECTS", default_value_t = 30, value_parser = value_parser!(u32).range(1..))]
     pub(crate) limit: u32,
+
+    /// Start after the effect with this key, for the next page
+    #[arg(long, value_name = "KEY")]
+    pub(crate) after: Option<EffectKey>,
 }
 
 #[derive(Debug, Args)]

@@ -23,6 +23,9 @@ pub(crate) enum InboxAction {
         /// How many messages to show
         #[arg(long, value_name = "MESSAGES", default_value_t = 30, value_parser = value_parser!(u32).range(1..))]
         limit: u32,
+        /// Start after this position, for the next page
+        #[arg(long, value_name = "POSITION")]
+        after: Option<i64>,
         /// Also show each message's payload
         #[arg(long)]
         payloads: bool,

@@ -41,6 +41,8 @@ async fn find<DB: Backend>(database: &Database<DB>, key: EffectKey) -> Result<En
 struct Document<'e> {
     /// How many effects match, including those beyond `--limit`.
     total: u64,
+    /// What --after takes for the next page, if there is one.
+    next_after: Option<String>,
     effects: Vec<EntryJson<'e>>,
 }
 
@@ -60,14 +62,27 @@ async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<R
 
     let ledger = Ledger::new(&database.pool);
     let explain = database.explain(READ);
-    let entries = ledger.list(&filter, args.limit).await.map_err(explain)?;
+    let mut rest = filter.clone();
+    if let Some(key) = args.after {
+        rest = rest.after(&find(database, key).await?);
+    }
+
+    // One more row shows whether another page follows.
+    let mut entries = ledger
+        .list(&rest, args.limit.saturating_add(1))
+        .await
+        .map_err(explain)?;
+    let has_more = entries.len() > args.limit as usize;
+    entries.truncate(args.limit as usize);
     let document = Document {
+        next_after: entries.last().filter(|_| has_more).map(|last| last.key.to_string()),
         total: ledger.count(&filter).await.map_err(explain)?,
         effects: entries.iter().map(EntryJson::from).collect(),
     };
 
     if entries.is_empty() {
         let none = match args.status {
+            _ if document.total > 0 => "no more effects match",
             Some(_) => "no effect matches",
             None => "no effects are open; `--status applied` lists those whose messages were processed",
         };
@@ -84,8 +99,11 @@ async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<R
 
     table.clip_last_column();
     let mut foot = text::count(document.total, "effect", "effects");
-    if document.total > args.limit.into() {
-        foot = format!("{} of {foot}; `--limit` shows more", text::number(entries.len()));
+    if document.total > entries.len() as u64 {
+        foot = format!("{} of {foot}", text::number(entries.len()));
+    }
+    if let Some(next) = &document.next_after {
+        foot = format!("{foot}; `--after {next}` shows the next page");
     }
 
     Report::new(format!("{table}{foot}"), &document)

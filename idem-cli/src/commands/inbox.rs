@@ -38,11 +38,13 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxActio
         }
         InboxAction::List {
             limit,
+            after,
             payloads: shows_payloads,
             filter,
         } => {
             let limit = limit as usize;
-            let mut entries = filter.filter().list(&database.pool, limit + 1).await.map_err(explain)?;
+            let filter = after.into_iter().fold(filter.filter(), Filter::after);
+            let mut entries = filter.list(&database.pool, limit + 1).await.map_err(explain)?;
             let has_more = entries.len() > limit;
             entries.truncate(limit);
             Entry::find_keys(&database.pool, &mut entries).await;
@@ -204,13 +206,15 @@ fn list(
         let payload = beginning_with("`--json` has all of it", payload);
         writeln!(table, "\nposition {position}:\n{}", payload.trim_end()).ok();
     }
-    let text = match entries.len() as u64 {
-        0 => "no waiting message matches".to_owned(),
-        shown if has_more => format!("{table}showing the first {}; raise `--limit` for more", count(shown)),
-        shown => format!("{table}{}", count(shown)),
+    let shown = count(entries.len() as u64);
+    let next_after = entries.last().filter(|_| has_more).map(|last| last.position);
+    let text = match next_after {
+        None if entries.is_empty() => "no waiting message matches".to_owned(),
+        None => format!("{table}{shown}"),
+        Some(next) => format!("{table}showing the first {shown}; `--after {next}` shows the next page"),
     };
-
-    Report::new(text, &json!({ "messages": document, "has_more": has_more }))
+    let document = json!({ "messages": document, "has_more": has_more, "next_after": next_after });
+    Report::new(text, &document)
 }
 
 /// Runs `idem inbox run` or `idem inbox drop`, which make waiting messages due now or delete them.

@@ -279,6 +279,26 @@ async fn forgetting_a_period_removes_claims_whatever_characters_their_keys_have(
 }
 
 #[tokio::test]
+async fn the_lists_of_waiting_messages_and_of_effects_continue_after_their_last_row() {
+    let store = Store::<Db>::new().await;
+    add_messages(&store, "evt", 3, "billing").await;
+    for message in ["a", "b", "c"] {
+        charge(&store, message, 500).await;
+    }
+    for (command, rows) in [("inbox", "messages"), ("effects", "effects")] {
+        let page = |options: &str| store.idem(&format!("{command} list --json {options}")).json();
+        let first = page("--limit 2");
+        let next = first["next_after"].to_string().replace('"', "");
+        let second = page(&format!("--limit 2 --after {next}"));
+        assert_eq!(second[rows], json!([page("--limit 3")[rows][2]]));
+        assert!(second["next_after"].is_null(), "{second}");
+    }
+    store
+        .idem("inbox drop --id none --yes")
+        .fails(1, &["no waiting message matches"]);
+}
+
+#[tokio::test]
 async fn the_group_without_a_handler_is_listed_and_dropped_without_other_handlers_copies() {
     let store = Store::<Db>::new().await;
     add_messages(&store, "order", 10, "shipping").await;
