@@ -15,6 +15,7 @@ pub mod declarations;
 pub mod effects;
 pub(crate) mod engines;
 pub mod failures;
+pub(crate) mod finished;
 pub(crate) mod format;
 pub mod health;
 pub(crate) mod history;

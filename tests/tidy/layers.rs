@@ -35,7 +35,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "features/effects",
         "features/outbox",
         "features/inbox",
-        "features/replicas",
+        "features/finished features/replicas",
         "features/declarations features/test_support",
         "operating/retention",
         "operating/testing",

@@ -1,4 +1,4 @@
-//! The arguments of `idem schema`.
+//! The arguments of `idem schema` and `idem migrate`.
 
 use clap::Args;
 
@@ -43,4 +43,27 @@ pub(crate) struct SchemaArgs {
     /// The optional tables that record what each handler has declared
     #[arg(long)]
     pub(crate) declarations: bool,
+    /// The table for a service with `keep_finished`
+    #[arg(long)]
+    pub(crate) finished: bool,
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct MigrateArgs {
+    /// Also create the table with daily partitions (PostgreSQL)
+    #[arg(long)]
+    pub(crate) by_day: bool,
+    /// Also create the tables for attempts, dead letters and effects
+    #[arg(long)]
+    pub(crate) letters: bool,
+    /// Also create the outbox tables
+    #[arg(long)]
+    pub(crate) outbox: bool,
+    /// Also create the inbox table
+    #[arg(long)]
+    pub(crate) inbox: bool,
+    /// Also create the table for a service with `keep_finished`
+    #[arg(long)]
+    pub(crate) finished: bool,
 }

@@ -4,6 +4,7 @@ use idem::Backend;
 use serde::Serialize;
 use sqlx::Pool;
 
+use crate::args::MigrateArgs;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
@@ -18,7 +19,7 @@ struct Document {
     /// Only with --by-day.
     #[serde(skip_serializing_if = "Option::is_none")]
     days_created: Option<u32>,
-    /// Only with --letters, --outbox or --inbox.
+    /// Only with --letters, --outbox, --inbox or --finished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     side_tables: Vec<&'static str>,
     /// What is left for the operator to do.
@@ -26,25 +27,13 @@ struct Document {
     warnings: Vec<String>,
 }
 
-/// The features whose tables are created as well.
-#[derive(Clone, Copy)]
-pub(super) struct Features {
-    pub(super) letters: bool,
-    pub(super) outbox: bool,
-    pub(super) inbox: bool,
-}
-
 const RIGHTS: &str = "permission to create tables and indexes (PostgreSQL: CREATE on the schema, and to upgrade an \
     existing table, its ownership)";
 
-/// Runs `idem migrate`: creates or upgrades the table of claims, and reports what has changed. `by_day` also creates
-/// PostgreSQL's daily partitions, and `features` selects further tables.
-pub(super) async fn run<DB: Backend>(
-    database: &Database<DB>,
-    by_day: bool,
-    features: Features,
-) -> Result<Report, Failure> {
-    if by_day {
+/// Runs `idem migrate`: creates or upgrades the table of claims, and reports what has changed. `args` selects further
+/// tables.
+pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: MigrateArgs) -> Result<Report, Failure> {
+    if args.by_day {
         super::days::require_postgres(database)?;
     }
 
@@ -83,13 +72,13 @@ pub(super) async fn run<DB: Backend>(
 
     let mut text = format!("table `processed_messages` in {}: {done}", after.place);
     let mut days_created = None;
-    if by_day {
+    if args.by_day {
         let created = super::days::create(database, None, None, None).await?;
         text = format!("{text}\n{}", super::days::created(created));
         days_created = Some(created);
     }
 
-    let side_tables = side_tables(&database.pool, features)
+    let side_tables = side_tables(&database.pool, args)
         .await
         .map_err(database.explain(RIGHTS))?;
     if !side_tables.is_empty() {
@@ -111,7 +100,7 @@ pub(super) async fn run<DB: Backend>(
 }
 
 /// Creates the tables of the features that were asked for, and returns their names.
-async fn side_tables<DB: Backend>(pool: &Pool<DB>, features: Features) -> Result<Vec<&'static str>, idem::Error> {
+async fn side_tables<DB: Backend>(pool: &Pool<DB>, features: MigrateArgs) -> Result<Vec<&'static str>, idem::Error> {
     let mut tables = Vec::new();
     if features.letters {
         idem::DeadLetters::new(pool).migrate().await?;
@@ -130,6 +119,11 @@ async fn side_tables<DB: Backend>(pool: &Pool<DB>, features: Features) -> Result
         // All inboxes share one table, so the inbox's name does not matter here.
         idem::inbox::Queue::new(pool, "").migrate().await?;
         tables.push(idem::sql::INBOX_TABLE.name);
+    }
+
+    if features.finished {
+        idem::internal::FinishedMessages::new(pool).migrate().await?;
+        tables.push(idem::sql::FINISHED_TABLE.name);
     }
     Ok(tables)
 }

@@ -195,6 +195,7 @@ struct Totals<'p> {
     letters: u64,
     attempts: u64,
     effects: u64,
+    finished: u64,
     days_created: u32,
     days_dropped: u32,
     /// Claims that the database refused to delete; `refusal` says why.
@@ -220,6 +221,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
         letters: pruned.letters,
         attempts: pruned.attempts,
         effects: pruned.effects,
+        finished: pruned.finished,
         days_created: pruned.days_created,
         days_dropped: pruned.days_dropped,
         refused: pruned.refused,
@@ -274,7 +276,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
 
 fn totals(pruned: &Pruned) -> String {
     let days = pruned.days_created + pruned.days_dropped;
-    if pruned.claims + pruned.letters + pruned.attempts + pruned.effects == 0 && days == 0 {
+    if pruned.claims + pruned.letters + pruned.attempts + pruned.effects + pruned.finished == 0 && days == 0 {
         return "removed nothing: no claim is past its window".to_owned();
     }
 
@@ -290,6 +292,7 @@ fn totals(pruned: &Pruned) -> String {
         (pruned.letters, "dead letter dropped", "dead letters dropped"),
         (pruned.attempts, "attempt counter removed", "attempt counters removed"),
         (pruned.effects, "effect removed", "effects removed"),
+        (pruned.finished, "finished message removed", "finished messages removed"),
         (u64::from(pruned.days_dropped), "day dropped", "days dropped"),
         (u64::from(pruned.days_created), "day created", "days created"),
     ] {

@@ -67,7 +67,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
 
 /// The selected side tables. Two features may share a table, which is then listed once.
 fn side_tables(part: &SchemaArgs) -> Vec<&'static SideTable> {
-    let features: [(bool, &[SideTable]); 8] = [
+    let features: [(bool, &[SideTable]); 9] = [
         (part.letters, sql::SIDE_TABLES),
         (part.outbox, sql::OUTBOX_TABLES),
         (part.inbox, &[sql::INBOX_TABLE]),
@@ -76,6 +76,7 @@ fn side_tables(part: &SchemaArgs) -> Vec<&'static SideTable> {
         (part.jobs, sql::JOB_TABLES),
         (part.errors, &[sql::ERRORS_TABLE]),
         (part.declarations, sql::DECLARATION_TABLES),
+        (part.finished, &[sql::FINISHED_TABLE]),
     ];
     let selected = features.into_iter().filter(|(is_set, _)| *is_set || part.service);
     let mut names = HashSet::new();

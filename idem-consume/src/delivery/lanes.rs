@@ -63,6 +63,10 @@ impl KeyPermit {
         self.before = None;
     }
 
+    pub(crate) fn arrived(&self) -> Instant {
+        self.arrived
+    }
+
     /// Whether the previous message of the key has not finished.
     pub(crate) fn is_behind(&self) -> bool {
         self.before.as_ref().is_some_and(|before| before.has_changed().is_ok())

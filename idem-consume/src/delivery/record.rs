@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use idem::failures::Reason;
-use idem::internal::FirstCopy;
-use idem::internal::HealthText;
+use idem::internal::{CallOutcome, EndedCall, FirstCopy, HealthText};
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
@@ -25,6 +24,8 @@ pub(super) struct HandlerCall<DB: Backend> {
     /// The message as the handler received it. Set only if the handler failed permanently without storing a dead
     /// letter, so that the consumer has to store one.
     letter: Option<Received>,
+    claims: Vec<String>,
+    did_nothing: bool,
     /// Another handler that has a later message of the key, and waits for this call.
     pub(super) holds_up: Option<String>,
     /// Whether the handler that last blocked the call is paused.
@@ -38,7 +39,7 @@ pub(super) struct HandlerCall<DB: Backend> {
 impl CallResult {
     /// Converts a handler's verdict: done, dead-lettered, or to be retried. Keeps `received` if the consumer has to store
     /// the dead letter, because the handler did not.
-    pub(super) fn judged(judgement: Judgement, received: Received) -> Self {
+    pub(super) fn judged(judgement: Judgement, received: Received, claims: Vec<String>) -> Self {
         let mut error = judgement.error;
         let mut letter = None;
         let has_done_effect = !error.is_empty() && received.has_done_effect();
@@ -66,6 +67,7 @@ impl CallResult {
             asks_for_delay: judgement.asks_for_delay,
             has_done_effect,
             letter,
+            claims,
         }
     }
 }
@@ -78,6 +80,8 @@ impl<DB: Backend> HandlerCall<DB> {
             error: HealthText::default(),
             counted_at: Instant::now(),
             letter: None,
+            claims: Vec::new(),
+            did_nothing: false,
             holds_up: None,
             is_behind_pause: false,
             first_copy: None,
@@ -115,6 +119,8 @@ impl<DB: Backend> HandlerCall<DB> {
         self.state = result.state;
         self.error = result.error;
         self.letter = result.letter;
+        self.claims = result.claims;
+        self.did_nothing = result.did_nothing;
         self.counted_at = Instant::now();
     }
 
@@ -152,6 +158,21 @@ impl<DB: Backend> HandlerCall<DB> {
         if failure.after.is_zero() {
             self.state = CallState::Due;
         }
+    }
+
+    /// Describes the call for the table of finished messages, if the handler has finished with the message.
+    pub(super) fn ended(&self) -> Option<EndedCall> {
+        let outcome = match self.state {
+            CallState::Done if self.did_nothing => CallOutcome::Skipped,
+            CallState::Done => CallOutcome::Processed,
+            CallState::Dead { .. } => CallOutcome::Dead,
+            _ => return None,
+        };
+        Some(EndedCall {
+            handler: self.target.declared?,
+            outcome,
+            keys: self.claims.clone(),
+        })
     }
 
     /// Returns the dead letter that the consumer has to store, if the handler failed permanently and did not store one

@@ -37,6 +37,8 @@ pub(super) struct CallResult {
     pub(super) has_done_effect: bool,
     /// The message, if the consumer has to store its dead letter.
     pub(super) letter: Option<Received>,
+    /// The keys that the handler has tried to claim, if the service keeps finished messages.
+    pub(super) claims: Vec<String>,
 }
 
 impl CallResult {
@@ -58,6 +60,7 @@ impl CallResult {
             asks_for_delay: false,
             has_done_effect: false,
             letter: None,
+            claims: Vec::new(),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! The interface through which a delivery stores its message in the database, so that a handler can get it later.
 
 use std::borrow::Cow;
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::failures::ID_HEADER;
-use idem::internal::FirstCopy;
 use idem::internal::decode::exact_header;
+use idem::internal::{EndedCall, FirstCopy};
 
 use crate::delivery::replicas::Recipient;
 use crate::delivery::result::LaggingCall;
@@ -47,6 +48,20 @@ pub(crate) trait Store: Send + Sync {
     /// Stops fetching this handler's rows from the inbox for a few seconds, beginning `after` this time. Otherwise this
     /// process could keep taking a row away from a process that can deliver it.
     fn leave_to_others(&self, handler: &str, after: Duration);
+}
+
+/// Keeps a finished message. After an error, it may or may not have been stored.
+pub(crate) type Keep = Arc<dyn Fn(Finished<'_>) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// A message that is about to be acknowledged, or a dead letter whose replay has succeeded.
+#[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only a service keeps messages"))]
+pub(crate) struct Finished<'a> {
+    pub(crate) message: &'a Received,
+    /// The key that orders the message.
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) sent: SystemTime,
+    pub(crate) arrived: Instant,
+    pub(crate) calls: Vec<EndedCall>,
 }
 
 /// A message on its way into the [`Store`].

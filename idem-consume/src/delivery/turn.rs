@@ -12,7 +12,7 @@ use crate::delivery::context::Delivery;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::Need;
 use crate::delivery::result::Interruption;
-use crate::delivery::state::{Turn, Wait};
+use crate::delivery::state::{CallState, Turn, Wait};
 use crate::delivery::workload::Workload;
 use crate::health::wait::Why;
 
@@ -38,6 +38,11 @@ impl<DB: Backend> Delivery<'_, DB> {
             arrival.wait().await;
         }
         self.follow().await;
+        // Messages that have shared a transaction are kept together, and not each in its turn. If that is interrupted, it is tried
+        // again before the acknowledgement.
+        if matches!(&self.calls[..], [call] if call.state() == CallState::Done) {
+            self.keep().await.ok();
+        }
         // Wait even if the message was cancelled. Otherwise the next message of its key could start while the previous one
         // still runs.
         if let Some(key_permit) = self.key_permit {

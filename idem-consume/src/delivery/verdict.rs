@@ -71,6 +71,10 @@ impl<DB: Backend> MessageContext<DB> {
         if let Some(handler) = holds_up {
             message.mark_as_holding_up(handler);
         }
+        let is_kept = self.shared.keeper().is_some();
+        if is_kept {
+            message.collect_claims();
+        }
 
         place.begin(&self.id, self.row, target.timeout);
         let judgement = self.judge(&target.handler, &message, place).await;
@@ -97,7 +101,8 @@ impl<DB: Backend> MessageContext<DB> {
                 unmarked.lock().remove(&call);
             }
         }
-        CallResult::judged(judgement, message.received)
+        let claims = if is_kept { message.take_claims() } else { Vec::new() };
+        CallResult::judged(judgement, message.received, claims)
     }
 
     /// Counts a handler call in the metrics, and logs it if it failed. A call does not count as failed if it only has

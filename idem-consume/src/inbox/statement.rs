@@ -52,7 +52,12 @@ impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
         Self::with_bounds(1, bounds, run)
     }
 
-    fn with_bounds<F>(connections: usize, bounds: Bounds<T>, run: impl Fn(Vec<T>) -> F + Send + Sync + 'static) -> Self
+    /// Creates a statement whose batches take up to this many connections.
+    pub(crate) fn with_bounds<F>(
+        connections: usize,
+        bounds: Bounds<T>,
+        run: impl Fn(Vec<T>) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<R, idem::Error>> + Send + 'static,
     {

@@ -58,6 +58,7 @@ use crate::service::server::{Listen, Served};
 /// | route messages | [`on`](Self::on), after [`state`](Self::state) if a handler takes one; `S` is its type |
 /// | receive them | `webhook`, `schedule` or [`broker`](Self::broker) |
 /// | bound all handlers, or one | [`timeout`](Self::timeout), [`limit`](Self::limit), [`limit_of`](Self::limit_of), [`rate_of`](Self::rate_of), [`shared_rate_of`](Self::shared_rate_of) |
+/// | trace and rerun finished messages | [`keep_finished`](Self::keep_finished) |
 /// | send published events to a broker | [`publish_to`](Self::publish_to) |
 /// | serve your API, and health checks | `serve` and `admin` |
 /// | run a web process beside workers | [`consume_elsewhere`](Self::consume_elsewhere) |
@@ -97,6 +98,8 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) pruner: Option<Pruner<DB>>,
     /// Whether the user has called `pruner`.
     pub(super) has_own_pruner: bool,
+    /// For how long finished messages are kept, if they are.
+    pub(super) keeps_finished: Option<Duration>,
     pub(super) quotas: Quotas,
     pub(super) workers: Option<u32>,
     pub(super) reserve: Option<u32>,
@@ -167,6 +170,7 @@ impl<DB: Backend> Service<DB> {
             sender_names: std::collections::BTreeSet::new(),
             pruner: Some(Pruner::new(pool)),
             has_own_pruner: false,
+            keeps_finished: None,
             quotas: Quotas::default(),
             workers: None,
             reserve: None,
@@ -284,6 +288,17 @@ impl<DB: Backend, S> Service<DB, S> {
     pub fn pruner(mut self, pruner: impl Into<Option<Pruner<DB>>>) -> Self {
         self.settings.pruner = pruner.into();
         self.settings.has_own_pruner = true;
+        self
+    }
+
+    /// Keeps each finished message for this long, so that operators can `idem trace` it and `idem rerun` it. This is off by
+    /// default, because it keeps the payloads and headers, with any personal data in them.
+    ///
+    /// A message is written to [`idem_finished`](idem::sql::FINISHED_TABLE) before it is acknowledged, with each handler's outcome
+    /// and keys. While that fails, the message waits, and the service is unhealthy. A message of more than 3.8 MiB is kept without its
+    /// content. The pruner removes each message after the time that was set when it was kept.
+    pub fn keep_finished(mut self, time: Duration) -> Self {
+        self.settings.keeps_finished = Some(time);
         self
     }
 

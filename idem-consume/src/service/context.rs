@@ -22,6 +22,7 @@ use crate::service::duplicates::DuplicateWatch;
 use crate::service::handler::{Delivering, ErasedHandler, HandlerError, HandlerRun};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
+use crate::service::keeper::Keeper;
 use crate::service::route_watch::RouteWatch;
 
 /// What all handlers of a service are called with.
@@ -36,6 +37,7 @@ pub(super) struct Context {
     pub(super) routes: Arc<RouteWatch>,
     pub(super) hooks: Vec<Hook>,
     pub(super) own_inbox: Option<AnyInbox>,
+    pub(super) keeper: Option<Keeper>,
     /// Whether the program has waived the warning about duplicates.
     pub(super) expects_duplicates: bool,
     /// Whether it has waived the warning about one id from two senders.

@@ -15,6 +15,7 @@ use crate::service::assembly::Assembly;
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::context::Context;
 use crate::service::health::{Monitor, NOT_RUNNING};
+use crate::service::keeper::Keeper;
 use crate::service::lifecycle::StopCause;
 use crate::service::log;
 use crate::service::router::Router;
@@ -148,6 +149,7 @@ impl<DB: Backend> Service<DB> {
             routes: Arc::clone(&settings.routes),
             hooks: std::mem::take(&mut settings.hooks),
             own_inbox: settings.own_inbox.clone().map(|inbox| Arc::new(inbox) as _),
+            keeper: settings.keeps_finished.map(|time| Keeper::new(&settings.pool, time)),
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
             expects_shared_ids: settings.waived.iter().any(|check| check == super::twins::CHECK),
         });

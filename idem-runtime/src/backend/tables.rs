@@ -279,7 +279,8 @@ pub struct SideTable {
     pub name: &'static str,
     /// Each column's name, type and constraints.
     columns: &'static [(&'static str, Type, &'static str)],
-    key: &'static str,
+    /// The columns of the primary key.
+    pub(crate) key: &'static str,
     /// Each index's name, without the table's prefix, and its columns.
     indexes: &'static [(&'static str, &'static str)],
 }

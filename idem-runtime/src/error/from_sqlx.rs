@@ -99,6 +99,10 @@ impl Error {
         Error::database(Step::Inbox)(error)
     }
 
+    pub(crate) fn at_finished(error: sqlx::Error) -> Error {
+        Error::database(Step::Finished)(error)
+    }
+
     /// Builds the error for an effect whose earlier call may still be running for the time `rest`. The error asks for a
     /// retry after that time.
     #[cfg(feature = "effects")]

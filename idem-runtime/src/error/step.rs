@@ -41,6 +41,8 @@ pub enum Step {
     Replicas,
     /// Creating, reading or changing the record of the handlers' declarations.
     Declarations,
+    /// Creating, reading or changing the table of finished messages.
+    Finished,
 }
 
 const LETTER_TABLES: [&str; 4] = ["idem_attempts", "idem_dead_letters", "idem_leases", "idem_effects"];
@@ -67,6 +69,7 @@ impl Step {
             }
             Step::Publish | Step::Outbox if is_missing => "; `Outbox::migrate` creates the tables",
             Step::Inbox if is_missing => "; `idem migrate --inbox` creates the table",
+            Step::Finished if is_missing => "; `idem migrate --finished` creates the table",
             Step::Replicas | Step::Declarations if is_missing => "; `idem migrate --letters` creates the tables",
             Step::Publish | Step::Outbox | Step::Inbox if codes::is_busy(error) => {
                 "; SQLite has one writer at a time, and a transaction that has already read cannot wait for its turn: \
@@ -97,6 +100,7 @@ impl std::fmt::Display for Step {
             Step::Inbox => "could not use the table `idem_inbox`",
             Step::Replicas => "could not use the tables of processes and pauses",
             Step::Declarations => "could not use the tables of declarations",
+            Step::Finished => "could not use the table `idem_finished`",
             Step::Prune => "could not remove old claims",
             Step::Days => "could not manage the partitions of the table `processed_messages_by_day`",
             Step::Doctor => "could not inspect the tables of claims",

@@ -161,6 +161,22 @@ impl<DB: Backend> crate::features::inbox::Queue<DB> {
     }
 }
 
+#[cfg(feature = "outbox")]
+impl<DB: Backend> crate::features::finished::table::FinishedMessages<DB> {
+    /// Creates the [table](sql::FINISHED_TABLE) if it is missing.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`], and [`Error::Unfit`] if a newer release has recorded its [format](sql::FORMAT).
+    pub async fn migrate(&self) -> Result<(), Error> {
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        crate::features::format::check_on(&mut guard, Step::Finished).await?;
+        guard
+            .run(|conn| create_with_history::<DB>(conn, &[sql::FINISHED_TABLE], Step::Finished))
+            .await
+    }
+}
+
 /// Migrates, and explains a failure if the server is a known unsupported engine.
 async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
     let engine = engines::find::<DB>(conn).await;

@@ -164,8 +164,26 @@ impl Received {
         self.trail().key.clone()
     }
 
-    pub(crate) fn note_key(&self, key: &str) {
-        self.trail().key.get_or_insert_with(|| key.to_owned());
+    /// Begins to collect the keys that handlers try to claim.
+    #[doc(hidden)]
+    pub fn collect_claims(&self) {
+        self.trail().claims = Some(Vec::new());
+    }
+
+    /// Returns the keys that have been [collected](Self::collect_claims), in their stored form.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_claims(&self) -> Vec<String> {
+        self.trail().claims.take().unwrap_or_default()
+    }
+
+    /// Notes the key that stands for the message, and its other key if it has two.
+    pub(crate) fn note_key(&self, key: &str, other: Option<&str>) {
+        let mut trail = self.trail();
+        trail.key.get_or_insert_with(|| key.to_owned());
+        if let Some(claims) = &mut trail.claims {
+            claims.extend(other.into_iter().chain([key]).map(str::to_owned));
+        }
     }
 
     pub(crate) fn admission(&self) -> Option<Arc<dyn Admission>> {
@@ -330,12 +348,17 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         if let Request::Batch(batch) = request {
             let members = (0..).map_while(|index| self.received.member(index));
             for (member, identity) in members.zip(batch.identities()) {
-                member.note_key(identity.key);
+                member.note_key(identity.key, None);
                 member.note(batch.consumer, hash(identity), None);
+            }
+            // The batch may also have the parts of one message.
+            if let Some(claims) = &mut self.received.trail().claims {
+                claims.extend(batch.identities().map(|identity| identity.key.to_owned()));
             }
         }
         if let Request::Message(message) = request {
-            self.received.note_key(message.identity().key);
+            let own_key = message.id().filter(|_| message.business_key.is_some());
+            self.received.note_key(message.identity().key, own_key);
             self.received.note(message.consumer, hash(message.identity()), None);
             // Remember which claim this handler makes, but only if the pruner could remove it without a later delivery
             // noticing. That cannot happen with a `version`, whose row is never pruned, or with a `time`, where a

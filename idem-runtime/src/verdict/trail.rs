@@ -30,6 +30,8 @@ pub(crate) struct Trail {
     pub(crate) called: Vec<(String, String, Option<fingerprint::Bytes>)>,
     /// The business key, or else the key, of the first handler that was called.
     pub(crate) key: Option<String>,
+    /// The keys that handlers have tried to claim, if a service has asked for them.
+    pub(crate) claims: Option<Vec<String>>,
     /// The consumer and the key of each handler that made the message a dead letter.
     pub(crate) given_up: Vec<(String, String)>,
     /// The claims that handlers have committed themselves before they failed.

@@ -91,7 +91,7 @@ async fn prune_applies_separate_retention_windows_for_consumers_and_business_key
     assert_eq!(
         json.json(),
         json!({"claims": 0, "business_keys": 0, "chunks": 0, "archived": 0, "days_created": 0, "days_dropped": 0,
-            "letters": 0, "attempts": 0, "effects": 0,
+            "letters": 0, "attempts": 0, "effects": 0, "finished": 0,
             "refused": 0, "is_busy": false, "is_interrupted": false, "without_window": ["billing"], "below_record": []})
     );
     assert_eq!(json.stderr, "");

@@ -1,14 +1,16 @@
 //! Replays a dead letter to the handlers that it is for.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
 use idem::failures::Replaying;
+use idem::internal::{CallOutcome, EndedCall};
 use idem::retention::{Handler as Declared, Retain};
 
 use crate::delivery::pace::paced;
+use crate::delivery::store::Finished;
 use crate::delivery::workload::Workload;
 use crate::error::describe;
 use crate::message::{Message, origin};
@@ -71,6 +73,7 @@ impl<DB: Backend> Routes<DB> {
 
         let mut result = Ok(());
         for entry in entries {
+            message.collect_claims();
             if entry.takes_batches {
                 message.mark_as_whole_batch();
             }
@@ -88,13 +91,46 @@ impl<DB: Backend> Routes<DB> {
                 })
             };
             let timeout = entry.declared.timeout.or(context.timeout);
-            result = result.and(
-                within_quota(&entry.workload, timeout, &message.id, called)
-                    .await
-                    .map(drop),
-            );
+            let ended = match within_quota(&entry.workload, timeout, &message.id, called).await {
+                Ok(run) => self.keep(letter, &message, entry.declared, &run, context).await,
+                Err(error) => Err(error),
+            };
+            result = result.and(ended);
         }
         result
+    }
+
+    /// Keeps a message that a handler has finished in a replay, whose payload an operator may have corrected.
+    async fn keep(
+        &self,
+        letter: &Replaying<DB>,
+        message: &Message<DB>,
+        handler: &'static Declared,
+        run: &HandlerRun,
+        context: &Context,
+    ) -> Result<(), HandlerError> {
+        let Some(keeper) = &context.keeper else {
+            return Ok(());
+        };
+        let call = EndedCall {
+            handler,
+            outcome: if run.has_run {
+                CallOutcome::Processed
+            } else {
+                CallOutcome::Skipped
+            },
+            keys: message.take_claims(),
+        };
+        let key = self.reader.lane_of_letter(letter.payload(), letter.headers());
+        let finished = Finished {
+            message,
+            key: key.as_deref(),
+            sent: letter.letter().first_at,
+            arrived: Instant::now(),
+            calls: vec![call],
+        };
+        let kept = keeper.keep(&self.name, self.types(letter), finished).await;
+        kept.map_err(|error| HandlerError::new(Marked::outage(error)))
     }
 }
 

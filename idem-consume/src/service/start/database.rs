@@ -1,7 +1,7 @@
 //! Creates a service's tables, and checks that its database suits it.
 
 use idem::doctor::Severity;
-use idem::internal::QueueName;
+use idem::internal::{FinishedMessages, QueueName};
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
 use idem::replicas::{Consumer, Replicas};
@@ -133,6 +133,18 @@ pub(super) async fn prepare_inbox<DB: Backend>(
         queue.check_table().await.map_err(Error::Database)?;
     }
     Ok(())
+}
+
+/// Creates the table of finished messages if the service keeps any, and checks that it can be written.
+pub(super) async fn prepare_finished<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
+    if settings.keeps_finished.is_none() || !settings.consumes {
+        return Ok(());
+    }
+    let table = FinishedMessages::new(&settings.pool);
+    if settings.migrates {
+        table.migrate().await.map_err(Error::Database)?;
+    }
+    table.check().await.map_err(Error::Database)
 }
 
 /// Refuses to relay into the service's own inbox by default while a program without that inbox relays too. A database has

@@ -22,6 +22,8 @@ pub struct Pruned {
     pub effects: u64,
     /// How many records were removed from the history of operators' actions.
     pub records: u64,
+    /// How many finished messages were removed, because the time for which their service keeps them has passed.
+    pub finished: u64,
     /// How many days were created in the table by days.
     pub days_created: u32,
     /// How many days were dropped from the table by days.
@@ -68,6 +70,9 @@ impl std::fmt::Display for Pruned {
         }
         if self.records > 0 {
             write!(f, ", {} removed from the history", counted(self.records, "record"))?;
+        }
+        if self.finished > 0 {
+            write!(f, ", {} removed", counted(self.finished, "finished message"))?;
         }
         if self.is_busy {
             f.write_str("; another pruner is running")?;

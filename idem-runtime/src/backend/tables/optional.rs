@@ -1,4 +1,4 @@
-//! Defines the optional tables that go with attempts and dead letters. Like `idem_history`, they are not covered by the
+//! Defines the optional tables that go with attempts, dead letters and a service. Like `idem_history`, they are not covered by the
 //! format version in `idem_format`.
 
 use crate::backend::tables::syntax::Type;
@@ -74,4 +74,48 @@ pub(crate) const JOB_LETTERS: SideTable = SideTable {
     ],
     key: "job, letter",
     indexes: &[("letter", "letter")],
+};
+
+/// The messages that a service has finished. Only a service with `keep_finished` needs this table.
+///
+/// A message has one row with its content, and one for each claim of each handler that was called for it.
+pub const FINISHED_TABLE: SideTable = SideTable {
+    name: "idem_finished",
+    columns: &[
+        // The message's id or, in a handler's row, the key of the claim. Empty if there is none.
+        ("message_id", Type::Key, REQUIRED),
+        // The handler's `consumer`. Like `outcome`, it is empty in the message's own row.
+        ("handler", Type::Name, REQUIRED),
+        // A hash of the message's source, id, type, ordering key and payload, which all its rows share.
+        ("digest", Type::Name, REQUIRED),
+        ("outcome", Type::Name, REQUIRED),
+        // The version of the row's layout. A release of idem only reads rows whose layout it knows.
+        ("version", Type::Number, REQUIRED),
+        ("kept_at", Type::Number, REQUIRED),
+        ("expires_at", Type::Number, REQUIRED),
+        // The next eight columns are only used in the message's own row.
+        ("source", Type::Name, OPTIONAL),
+        ("message_type", Type::Name, OPTIONAL),
+        ("sent_at", Type::Number, OPTIONAL),
+        // A hash of `ordering_key`. Null if the message has none.
+        ("key_hash", Type::Number, OPTIONAL),
+        // 0 if the headers and the payload were too large to keep, or have been erased.
+        ("is_whole", Type::Number, OPTIONAL),
+        ("ordering_key", Type::Bytes, OPTIONAL),
+        ("headers", Type::Bytes, OPTIONAL),
+        ("payload", Type::Bytes, OPTIONAL),
+        // When the message arrived, in nanoseconds by its process's clock. It orders the claims of one transaction.
+        ("arrival", Type::Number, OPTIONAL),
+        // 0 if the handler has an effect with `no_ledger`.
+        ("has_ledger", Type::Number, OPTIONAL),
+        // When an operator last queued the message for this handler again.
+        ("rerun_at", Type::Number, OPTIONAL),
+    ],
+    key: "message_id, handler, digest, outcome",
+    indexes: &[
+        ("digest", "digest"),
+        ("key", "key_hash, kept_at"),
+        ("handler", "handler, kept_at"),
+        ("expires", "expires_at"),
+    ],
 };

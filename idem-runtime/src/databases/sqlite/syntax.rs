@@ -95,8 +95,9 @@ fn insert(into: &str, rows: Vec<Vec<Value>>, columns: Columns<'_>) -> Statement 
         let references: Vec<String> = row.into_iter().map(|value| values.bind(value)).collect();
         list.push(references.join(", "));
     }
+    // Without the WHERE, an upsert clause would be read as part of a join.
     let text = format!(
-        "INSERT INTO {into} SELECT {columns} FROM (VALUES ({}))",
+        "INSERT INTO {into} SELECT {columns} FROM (VALUES ({})) WHERE true",
         list.join("), (")
     );
     Statement {

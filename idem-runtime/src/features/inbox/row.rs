@@ -31,6 +31,13 @@ pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
     key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
 }
 
+/// Cuts a text that is only for operators to its column's size. NULs are replaced first, because each replacement takes three
+/// bytes.
+pub(crate) fn shown(text: &str, bytes: usize) -> String {
+    let text = text.replace('\0', "\u{fffd}");
+    text[..text.floor_char_boundary(bytes)].to_owned()
+}
+
 /// A row that is ready to be inserted.
 #[derive(Debug, Clone)]
 pub struct NewRow {
@@ -142,11 +149,6 @@ impl NewRow {
     #[must_use]
     pub fn copy(handler: &str, [id, topic]: [&str; 2], message: Content<'_>, lane: Option<i64>, wait: Wait) -> Self {
         let (payload, headers, sent) = message;
-        // Replace NULs before cutting the text to its column's size, because each replacement takes three bytes.
-        let shown = |text: &str, bytes| {
-            let text = text.replace('\0', "\u{fffd}");
-            text[..text.floor_char_boundary(bytes)].to_owned()
-        };
         Self {
             handler: handler.to_owned(),
             id: shown(id, MAX_KEY_BYTES),

@@ -6,7 +6,7 @@ use crate::backend::syntax::Syntax;
 use crate::features::inbox::entry::{MISSING_ROW, State};
 
 /// Waits are capped at this length, so that the database's arithmetic cannot overflow.
-pub(super) const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
+pub(crate) const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
 
 /// Why a message waits in the inbox for one handler, and for how long.
 #[derive(Debug, Clone)]

@@ -1,7 +1,8 @@
-//! Checks the tables for attempts, dead letters, effects, the outbox and the inbox.
+//! Checks the tables for attempts, dead letters, effects, the outbox, the inbox and finished messages.
 
 use crate::backend::Backend;
 use crate::backend::inspect::{Purpose, Tables};
+use crate::backend::tables::optional::FINISHED_TABLE;
 use crate::backend::tables::{INBOX_TABLE, OUTBOX, OUTBOX_TABLES, SENT, SIDE_TABLES, SideTable};
 use crate::features::reach;
 use crate::registry::handlers;
@@ -37,13 +38,19 @@ pub(crate) async fn examine<DB: Backend>(
         }
     }
 
-    // The inbox is optional, so nothing is reported if it is missing.
+    // These two are optional, so nothing is reported if they are missing.
     let inbox = Purpose {
         users: "inboxes",
         option: "--inbox",
         is_needed: false,
     };
     all.push((&INBOX_TABLE, inbox));
+    let finished = Purpose {
+        users: "services with `keep_finished`",
+        option: "--finished",
+        is_needed: false,
+    };
+    all.push((&FINISHED_TABLE, finished));
 
     let wanted: Vec<&SideTable> = all.iter().map(|(table, _)| *table).collect();
     let existing = reach::existing::<DB>(conn, &wanted).await?;

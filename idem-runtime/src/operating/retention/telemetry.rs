@@ -107,6 +107,7 @@ fn log(pruned: &Pruned) {
             letters = pruned.letters,
             attempts = pruned.attempts,
             effects = pruned.effects,
+            finished = pruned.finished,
             days_dropped = pruned.days_dropped,
             days_created = pruned.days_created,
             without_window = ?pruned.without_window,

@@ -28,7 +28,7 @@
 //! |---|---|---|---|
 //! | `idem_attempts` | SELECT, DELETE | | |
 //! | `idem_dead_letters`, `idem_effects` | SELECT, UPDATE, DELETE | | |
-//! | `idem_history`, `idem_errors`, `idem_jobs`, `idem_job_letters` | SELECT, DELETE | | |
+//! | `idem_history`, `idem_errors`, `idem_jobs`, `idem_job_letters`, `idem_finished` | SELECT, DELETE | | |
 //! | `idem_declarations` | SELECT | | |
 //! | `outbox` | | INSERT | SELECT, DELETE |
 //! | `idem_outbox_blocks`, `idem_leases` | | | SELECT, INSERT, UPDATE, DELETE |
@@ -39,6 +39,7 @@
 //! Consumers need SELECT, INSERT and UPDATE on the optional [`ERRORS_TABLE`], and erasing needs DELETE. Operators need SELECT,
 //! INSERT and UPDATE on the optional [`JOB_TABLES`]. Consumers and operators need all four rights on the optional
 //! [`DECLARATION_TABLES`]. A pruner that may not read `idem_declarations` does not know the recorded windows.
+//! A service with `keep_finished` needs all four rights on the [`FINISHED_TABLE`], and rerunning or erasing needs SELECT and UPDATE.
 //!
 //! MySQL hides a table from a user without any right on it, so that user's pruner skips it without an error. Grant
 //! SELECT on `idem_format` to every user that migrates or prunes; otherwise nothing notices a newer [`FORMAT`].
@@ -51,7 +52,7 @@
 //! `idem_format` on the subscribers first, without its row.
 
 pub use crate::backend::tables::declarations::DECLARATION_TABLES;
-pub use crate::backend::tables::optional::{ERRORS_TABLE, JOB_TABLES};
+pub use crate::backend::tables::optional::{ERRORS_TABLE, FINISHED_TABLE, JOB_TABLES};
 pub use crate::backend::tables::replicas::REPLICA_TABLES;
 pub use crate::backend::tables::{HISTORY_TABLE, INBOX_TABLE, OUTBOX_TABLES, SIDE_TABLES, SideTable};
 pub use crate::features::format::FORMAT;

@@ -65,7 +65,7 @@ fn refuse_unfinished(unfinished: &[String]) -> Result<(), Objection> {
 impl<DB: Backend> Actions<DB> {
     /// Plans to erase the messages that have one of these keys or business keys, in their stored form: of one consumer,
     /// or of all. That includes the copies of the sent events that have such a key or id, or that such a message
-    /// caused.
+    /// caused, and the finished messages that have such an id or ordering key.
     ///
     /// It objects if any of this work is unfinished, or an effect is unsettled.
     ///
@@ -74,7 +74,7 @@ impl<DB: Backend> Actions<DB> {
     /// | Place | Holds |
     /// |---|---|
     /// | Claims | The key, a `fingerprint` (a hash), and the handler's result if it has `replay` |
-    /// | The inbox and dead letters | The whole message, with its headers |
+    /// | The inbox, dead letters and, with `keep_finished`, finished messages | The whole message, with its headers |
     /// | Effects | The stored request and the provider's answer |
     /// | The outbox | Unsent events, and sent ones if the relay has `keep_sent` |
     /// | Last errors and the audit log | Error texts, and payloads that an operator has replaced |

@@ -6,7 +6,7 @@ use crate::backend::prune::{Bounds, Portion, Scope, Sink as _, Takes};
 use crate::backend::tables::{ATTEMPTS, EFFECTS, LETTERS};
 use crate::error::step::Step;
 use crate::features::pruning::{Context, PruneError};
-use crate::features::{attempts, dead_letters, effects, format, history, reach};
+use crate::features::{attempts, dead_letters, effects, finished, format, history, reach};
 use crate::operating::retention::pruner::take::{begin, ended, failed};
 use crate::operating::retention::pruner::{Pruner, hold};
 use crate::operating::retention::{recorded, search_path};
@@ -86,6 +86,8 @@ impl<DB: Backend> Pruner<DB> {
             records.map_err(PruneError::Database)?;
             let jobs = Box::pin(dead_letters::jobs::prune(run, pruned)).await;
             jobs.map_err(PruneError::Database)?;
+            let messages = Box::pin(finished::prune::prune(run, pruned)).await;
+            messages.map_err(PruneError::Database)?;
         }
 
         // A row-security policy that hides rows from the pruner would leave them in place unnoticed, so check for one.

@@ -13,6 +13,7 @@ use crate::event::headers::{CAUSATION_ID, from_key};
 use crate::event::id::EventId;
 use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, select};
 use crate::features::effects::table::Ledger;
+use crate::features::finished::row::hash_of_key;
 use crate::operating::operator::actions::Actions;
 use crate::protocol::autonomous;
 
@@ -58,6 +59,10 @@ impl Place {
         let is_stored = one_of("message_id", stored.iter().map(|form| sql.text(form)));
         match self.table {
             "idem_outbox_sent" => events(sql, &[key]),
+            "idem_finished" => format!(
+                "key_hash = {} OR digest IN (SELECT digest FROM idem_finished WHERE {is_stored})",
+                hash_of_key(key.as_bytes())
+            ),
             "idem_history" => Actions::<DB>::has_key(&stored),
             "idem_dead_letters" => format!("{} OR {}", Actions::<DB>::has_key(&stored), has_id(sql, &sql.text(key))),
             "idem_errors" => format!("{is_stored} OR received_id = {}", sql.text(key)),
@@ -176,6 +181,7 @@ impl Search {
         search.effects(&wanted).await?;
         search.events(&wanted).await?;
         search.inbox(&wanted).await?;
+        search.finished(&wanted).await?;
 
         // Keep the records of operators' changes, but clear the payloads in them.
         if wanted.exists("idem_history").await? {
@@ -321,6 +327,38 @@ impl Search {
                 select: format!("SELECT id FROM idem_inbox WHERE {ids} ORDER BY id"),
                 name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
             });
+        }
+        Ok(())
+    }
+
+    /// Adds the statement that clears the kept messages that have one of the keys as their id, their ordering key or a
+    /// handler's key.
+    async fn finished<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        if !wanted.exists("idem_finished").await? {
+            return Ok(());
+        }
+        let sql = DB::SYNTAX;
+        let ids = one_of("message_id", wanted.stored.iter().map(|key| sql.text(key)));
+        let hashes = one_of("key_hash", wanted.keys.iter().map(|key| hash_of_key(key.as_bytes())));
+        let query = match wanted.consumer {
+            Some(handler) => format!(
+                "SELECT digest FROM idem_finished WHERE {ids} AND handler = {}",
+                sql.text(handler)
+            ),
+            None => format!(
+                "SELECT digest FROM idem_finished WHERE {ids} UNION SELECT digest FROM idem_finished WHERE {hashes}"
+            ),
+        };
+        let digests = select(wanted.pool, &query, |row| row.text(0)).await?;
+        if !digests.is_empty() {
+            let digests = one_of("digest", digests.iter().map(|digest| sql.text(digest)));
+            let assignments = "is_whole = 0, headers = NULL, payload = NULL";
+            self.add(
+                "finished message",
+                "idem_finished",
+                format!("{digests} AND is_whole = 1"),
+                Some(assignments),
+            );
         }
         Ok(())
     }
