@@ -67,6 +67,7 @@ mod params;
 mod problem;
 mod reply;
 mod routes;
+mod steps;
 mod summary;
 mod text;
 mod view;
@@ -79,6 +80,8 @@ pub use console::{Console, Server};
 pub use error::Error;
 pub use log::Change;
 pub use loops::{Loop, Loops};
+#[doc(hidden)]
+pub use steps::{Step, steps};
 pub use summary::{Concern, concerns};
 #[doc(hidden)]
 pub use view::payload::inflated;

@@ -104,7 +104,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
     ("idem-console", &[
         "error loops problem text",
-        "access cache log params summary",
+        "access cache log params steps summary",
         "visit",
         "view",
         "reply",

@@ -35,6 +35,7 @@ fn ids_of(command: &Command) -> Vec<&str> {
         Command::Erase(args) => return args.keys.iter().map(String::as_str).collect(),
         Command::Show(args) => Some(args.key()),
         Command::Forget(args) if args.since.is_none() => Some(args.claim.key()),
+        Command::Trace { key } => Some(key.as_str()),
         Command::History { key, .. } => key.as_deref(),
         Command::Effects(EffectsAction::List(args)) => args.message.as_deref(),
         Command::Inbox(InboxAction::List { filter, .. }) => filter.id.as_deref(),

@@ -1,4 +1,4 @@
-//! The page that shows everything that happened to one message, as a timeline.
+//! The page that shows everything that happened to the messages with one id or ordering key, as a timeline.
 
 pub(crate) mod erase;
 mod mentions;
@@ -52,7 +52,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     // erasing needs the exact one.
     let erase = visit.url_with(
         "/message/erase",
-        &Params::single("id", story.stored_key().unwrap_or(id)),
+        &Params::single("id", story.stored_key(id).unwrap_or(id)),
     );
     let erase =
         html! { @if visit.may_change() && visit.shows_data() { a.button.danger href=(erase) { "Erase data…" } } };
@@ -114,11 +114,11 @@ fn not_kept(visit: &Visit, story: &Story) -> Markup {
     let mut notes = vec![
         bounds.as_str(),
         UNSEARCHED,
-        "A payload is only kept while the message waits in the inbox or is a dead letter, or if it was corrected.",
-        "Duplicates are not recorded. After a dead letter is replayed, only the record of who marked it remains.",
+        "Without `keep_finished`, a payload is only kept while its message waits or is a dead letter, or if it was corrected.",
+        "A finished message is found by its id, its ordering key or a handler's key, and not by its payload.",
         "Failures are only counted for handlers with `attempts`.",
-        "A handler that uses another key, such as an order's number, has its own history under that key.",
+        "Unless the message was kept, a handler that uses another key, such as an order's number, has its own history under that key.",
     ];
-    notes.extend(&story.gaps);
+    notes.extend(&story.trace.gaps);
     html! { section.card { h2 { "What a search cannot find" } ul.notes { @for note in notes { li { (prose(note)) } } } } }
 }

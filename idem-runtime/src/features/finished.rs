@@ -4,6 +4,8 @@
 //! pruner can remove it.
 
 pub(crate) mod call;
+#[cfg(all(feature = "effects", feature = "outbox"))]
+pub(crate) mod entry;
 pub(crate) mod prune;
 #[cfg(feature = "outbox")]
 pub(crate) mod row;

@@ -34,6 +34,11 @@ use crate::backend::operations::Size;
 pub use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
+#[cfg(all(feature = "effects", feature = "outbox"))]
+pub use crate::features::finished::{
+    call::CallOutcome,
+    entry::{Finished, FinishedCall},
+};
 pub use crate::features::history::entry::{Action, Record};
 pub use crate::operating::operator::entry::{Claim, Effort, Shape, State, Status, Unprocessed};
 #[cfg(all(feature = "metrics", feature = "effects", feature = "outbox"))]
@@ -56,6 +61,7 @@ pub use crate::operating::{
     operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind},
     operator::actions::search::{Mentions, Scope},
     operator::actions::settle::{Settlement, SettlementPlan},
+    operator::actions::trace::Trace,
 };
 pub use crate::util::codes::refusal::Refusal;
 use crate::util::codes::{self, ErrorClass};

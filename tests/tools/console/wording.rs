@@ -3,7 +3,7 @@
 
 use idem::failures::Filter;
 use idem::replicas::Presence;
-use idem::{Delivery, Received};
+use idem::{DeadLetters, Delivery, Received};
 use idem_console::Console;
 
 use super::Db;
@@ -99,4 +99,41 @@ async fn p16_the_overviews_counts_link_to_lists_of_as_many_rows() {
     assert!(!effects.has(200, &[">lost<"]).body.contains(">evt-0<"));
     let letters = console.get(&overview.link("Review dead letters")).await;
     assert!(!letters.has(200, &["/letters/2\""]).body.contains("/letters/1\""));
+}
+
+#[tokio::test]
+async fn p16_a_timeline_dates_the_first_failure_of_a_letter_that_waits_or_was_replayed_or_dropped() {
+    /// 2020-09-13 12:26:40 UTC.
+    const LONG_AGO: i64 = 1_600_000_000_000;
+    let (store, console) = open().await;
+    for key in ["replayed", "dropped", "waiting"] {
+        store.give_up(key, b"{}", "no").await;
+    }
+    let backdate = format!(
+        "UPDATE idem_dead_letters SET first_at = {LONG_AGO}; \
+         UPDATE processed_messages SET result = '!:given_up:1:{LONG_AGO}'"
+    );
+    store.execute(&backdate).await;
+
+    store.idem("dead replay 1").done();
+    let worker = DeadLetters::worker(&store.pool).on("billing", |letter| async move {
+        let delivery = Delivery::of("billing", "replayed");
+        delivery
+            .once(letter.source(), async |_| Ok::<_, idem::Error>(()))
+            .await
+            .map(drop)
+    });
+    worker.run_once().await.unwrap();
+    store.idem("dead drop 2 --yes").done();
+    assert_eq!(store.states().await, ["3 dead"]);
+
+    for key in ["replayed", "dropped", "waiting"] {
+        let page = console.get(&format!("/message?id={key}")).await;
+        page.has(200, &["first failed", "2020-09-13 12:26:40"]);
+        assert_eq!(page.body.matches("first failed").count(), 1, "{page:?}");
+    }
+    assert_eq!(
+        store.idem("history --json").json()["records"].as_array().unwrap().len(),
+        2
+    );
 }

@@ -64,7 +64,7 @@ impl Matches {
                 .await?;
             found
                 .letters
-                .retain(|letter| story.letters.iter().all(|known| known.id != letter.id));
+                .retain(|letter| story.trace.letters.iter().all(|known| known.id != letter.id));
         }
 
         if !waiting.is_empty() {
@@ -74,7 +74,7 @@ impl Matches {
                 .await?;
             found
                 .waiting
-                .retain(|entry| story.waiting.iter().all(|known| known.position != entry.position));
+                .retain(|entry| story.trace.waiting.iter().all(|known| known.position != entry.position));
         }
 
         let all = outbox::Filter::all;

@@ -1,9 +1,9 @@
-//! Sorts what the tables know about one message by time.
+//! Renders the steps of a trace, and the events that go with it.
 
 use std::time::{Duration, SystemTime};
 
 use idem::failures::{Attempts, Letter};
-use idem::operator::{Claim, Record, State};
+use idem::operator::{CallOutcome, Claim, Finished, FinishedCall, Record, State, Trace};
 use idem::replicas::Replicas;
 use idem::{effects, inbox, outbox};
 use maud::{Markup, html};
@@ -11,13 +11,12 @@ use maud::{Markup, html};
 use crate::pages::message::story::{Story, cause_of};
 use crate::pages::{self, rows};
 use crate::params::Params;
+use crate::steps::{Step, is_over, steps};
 use crate::text::{self, count};
 use crate::view::parts::{Tone, data, icon, message_link, name, time};
 use crate::visit::Visit;
 
-struct Step {
-    /// `None` for what is still going on, which comes last.
-    at: Option<SystemTime>,
+struct Item {
     tone: Tone,
     title: Markup,
     detail: Markup,
@@ -25,43 +24,43 @@ struct Step {
 
 /// Renders everything that is stored about one message (its `story`) as a list of steps in order of time.
 pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Markup {
-    // Turn each row into a step. `origin` is the event that the message came from.
-    let mut steps: Vec<Step> = story.origin.iter().map(|entry| origin(visit, entry)).collect();
-    steps.extend(story.effects.iter().map(|entry| effect(visit, entry)));
-    // Leave out an attempt counter that has counted no failure or crash, if its retries are over.
-    steps.extend(
-        story
-            .attempts
-            .iter()
-            .filter(|counter| counter.failures > 0 || counter.crashes > 0 || !is_over(counter, story))
-            .map(|counter| attempts(visit, counter, story)),
-    );
-
-    // Leave out the step for a claim in the state "dead-lettered" if the dead letter itself is in the timeline, because
-    // that step has more detail.
-    let has_letter = |claim: &Claim| story.letters.iter().any(|letter| letter.consumer == claim.consumer);
-    let claims = story
-        .claims
+    // `origin` is the event that the message came from.
+    let mut items: Vec<_> = story
+        .origin
         .iter()
-        .filter(|claim| claim.state != State::GivenUp || !has_letter(claim));
-    steps.extend(claims.map(|row| claim(visit, row)));
-    steps.extend(story.letters.iter().map(|row| letter(visit, row)));
-    steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
-    steps.extend(story.records.iter().rev().map(|row| record(visit, row)));
-    steps.extend(story.waiting.iter().map(|entry| waiting(visit, entry, replicas)));
+        .map(|entry| (Some(entry.event.published_at()), origin(visit, entry)))
+        .collect();
+    let trace = &story.trace;
+    for (at, step) in steps(trace) {
+        let item = match step {
+            Step::Sent(message) => sent(visit, message),
+            Step::Call(message, row) => call(visit, message, row),
+            Step::Effect(entry) => effect(visit, entry),
+            Step::Attempts(counter) => attempts(visit, counter, trace),
+            Step::FirstFailure(handler) => first_failure(handler),
+            Step::Letter(row) => letter(visit, row),
+            Step::Claim(row) => claim(visit, row),
+            Step::Record(row) => record(visit, row),
+            Step::Waiting(entry) => waiting(visit, entry, replicas),
+        };
+        items.push((at, item));
+    }
+    for entry in &story.events {
+        items.push((Some(entry.event.published_at()), event(visit, entry, &story.received)));
+    }
 
     // A step without a time is still going on, and comes last.
-    steps.sort_by_key(|step| (step.at.is_none(), step.at));
+    items.sort_by_key(|(at, _)| (at.is_none(), *at));
 
     html! {
         ol.timeline {
-            @for step in steps {
+            @for (at, item) in items {
                 li {
-                    (icon(step.tone))
+                    (icon(item.tone))
                     div.main {
-                        p.title { (step.title) }
-                        div.detail { (step.detail) }
-                        @if let Some(at) = step.at { div.meta { span { (text::utc(at)) " UTC" } (time(at)) } }
+                        p.title { (item.title) }
+                        div.detail { (item.detail) }
+                        @if let Some(at) = at { div.meta { span { (text::utc(at)) " UTC" } (time(at)) } }
                     }
                 }
             }
@@ -69,9 +68,8 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Marku
     }
 }
 
-fn origin(visit: &Visit, entry: &outbox::Entry) -> Step {
-    Step {
-        at: Some(entry.event.published_at()),
+fn origin(visit: &Visit, entry: &outbox::Entry) -> Item {
+    Item {
         tone: Tone::Plain,
         title: html! {
             "Began as the event " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) }
@@ -81,10 +79,9 @@ fn origin(visit: &Visit, entry: &outbox::Entry) -> Step {
     }
 }
 
-fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
+fn effect(visit: &Visit, entry: &effects::Entry) -> Item {
     let status = rows::effect_state(entry);
-    Step {
-        at: Some(entry.first_at),
+    Item {
         tone: status.tone,
         title: html! {
             strong { (name(&entry.consumer)) } " called "
@@ -97,31 +94,53 @@ fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
     }
 }
 
-/// Whether the retries are over, because the handler has since stored a claim for the message. The attempt counter
-/// alone does not tell: it stays until the pruner removes it.
-fn is_over(attempts: &Attempts, story: &Story) -> bool {
-    let mut claims = story.claims.iter();
-    attempts.retry.is_none()
-        && claims.any(|claim| claim.consumer == attempts.consumer && claim.version >= attempts.version)
+fn sent(visit: &Visit, message: &Finished) -> Item {
+    Item {
+        tone: Tone::Plain,
+        title: html! { strong { (data(visit, &message.message_type, 200)) } " was sent to " code { (name(&message.source)) } },
+        detail: html! {
+            p {
+                "Id " (message_link(visit, &message.id))
+                @if let Some(key) = &message.key { ", ordering key " (message_link(visit, &String::from_utf8_lossy(key))) }
+            }
+            @if message.bytes.is_some() { p { code { (data(visit, &String::from_utf8_lossy(&message.payload_start), 500)) } } }
+            @else { p { "Its payload was too large to keep, or has been erased." } }
+        },
+    }
+}
+
+fn call(visit: &Visit, message: &Finished, call: &FinishedCall) -> Item {
+    let (tone, verb, reason) = match call.outcome {
+        CallOutcome::Processed => (Tone::Good, " processed ", ""),
+        CallOutcome::Skipped => (Tone::Plain, " skipped ", ", as a duplicate or an old version"),
+        _ => (Tone::Bad, " dead-lettered ", ""),
+    };
+    Item {
+        tone,
+        title: html! { strong { (name(&call.handler)) } (verb) (data(visit, &message.message_type, 200)) (reason) },
+        detail: html! { (message_link(visit, &message.id)) },
+    }
+}
+
+fn first_failure(handler: &str) -> Item {
+    Item {
+        tone: Tone::Warn,
+        title: html! { strong { (name(handler)) } " first failed" },
+        detail: html! {},
+    }
 }
 
 /// Builds the timeline's step for one handler's failed attempts. While the handler is still retrying, the step also
 /// shows the last error and the time of the next attempt.
-fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
+fn attempts(visit: &Visit, attempts: &Attempts, trace: &Trace) -> Item {
     let consumer = &attempts.consumer;
     // Check whether the message waits in the inbox for this handler's retry. The timeline's step for that inbox row
     // shows the same error with a more accurate due time, so this step need not repeat it.
-    let has_copy = story
+    let has_copy = trace
         .waiting
         .iter()
         .any(|entry| entry.handler.as_ref() == Some(consumer) && entry.error.is_some());
-    Step {
-        at: Some(
-            attempts
-                .retry
-                .as_ref()
-                .map_or(attempts.last_at, |retry| retry.failed_at),
-        ),
+    Item {
         tone: Tone::Warn,
         title: html! {
             strong { (name(consumer)) }
@@ -130,7 +149,7 @@ fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
             @if attempts.crashes > 0 { " and crashed " (count(attempts.crashes.into(), "time")) }
         },
         detail: html! {
-            @if !has_copy && !is_over(attempts, story) {
+            @if !has_copy && !is_over(attempts, trace) {
                 @match &attempts.retry {
                     Some(retry) => { p.reason { (data(visit, &retry.error, 2000)) } (next_attempt(retry.due_at)) }
                     None => { "No error is stored, so look in your logs. Errors are kept if the table " code { "idem_errors" } " exists." }
@@ -144,10 +163,9 @@ fn next_attempt(due: SystemTime) -> Markup {
     html! { p { "Next attempt: " @if due > SystemTime::now() + Duration::from_secs(1) { (time(due)) } @else { "due now" } } }
 }
 
-fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
+fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Item {
     let page = visit.url_with("/inbox", &Params::single("position", entry.position));
-    Step {
-        at: None,
+    Item {
         tone: if entry.error.is_some() { Tone::Warn } else { Tone::Plain },
         title: html! {
             "Waiting in " a href=(page) { "the inbox" }
@@ -155,6 +173,7 @@ fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
             " " (pages::inbox::badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
         },
         detail: html! {
+            p { (data(visit, &entry.topic, 200)) " " (message_link(visit, &entry.id)) }
             @if let Some(error) = &entry.error { p.reason { (data(visit, error, 2000)) } }
             (pages::inbox::holder(visit, entry))
             @if !matches!(entry.state, inbox::State::Taken | inbox::State::Behind) {
@@ -165,21 +184,21 @@ fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
 }
 
 /// Builds the timeline's step for a claim, which says that a handler has processed or dead-lettered the message.
-fn claim(visit: &Visit, claim: &Claim) -> Step {
+fn claim(visit: &Visit, claim: &Claim) -> Item {
     let (tone, what) = match claim.state {
         State::Done => (Tone::Good, " processed it"),
         State::Discarded => (
             Tone::Warn,
-            " dead-lettered it, and the dead letter was dropped or archived",
+            " never processed it: its dead letter was dropped or archived",
         ),
         _ => (Tone::Bad, " dead-lettered it"),
     };
 
-    Step {
-        at: Some(text::from_rfc3339(&claim.processed_at.rfc3339)),
+    Item {
         tone,
         title: html! { strong { (name(&claim.consumer)) } (what) },
         detail: html! {
+            (message_link(visit, &claim.key)) " "
             @if claim.key.starts_with('|') { "The claim is for a business key. " }
             @if let Some(version) = claim.version { "The claim is at version " (version) "; earlier versions are not kept. " }
             @if let Some(result) = &claim.result { "Result " code { (data(visit, result, 200)) } }
@@ -187,10 +206,9 @@ fn claim(visit: &Visit, claim: &Claim) -> Step {
     }
 }
 
-fn letter(visit: &Visit, letter: &Letter) -> Step {
+fn letter(visit: &Visit, letter: &Letter) -> Item {
     let state = rows::letter_state(letter.state);
-    Step {
-        at: Some(letter.last_at),
+    Item {
         tone: state.tone,
         title: html! {
             strong { (name(&letter.consumer)) } " dead-lettered it after " (count(letter.attempts.into(), "attempt")) ": "
@@ -200,10 +218,9 @@ fn letter(visit: &Visit, letter: &Letter) -> Step {
     }
 }
 
-fn record(visit: &Visit, record: &Record) -> Step {
+fn record(visit: &Visit, record: &Record) -> Item {
     let shown = |bytes: &[u8]| data(visit, &String::from_utf8_lossy(bytes), 500);
-    Step {
-        at: Some(record.at),
+    Item {
         tone: Tone::Info,
         title: html! { strong { (name(&record.who)) } " " (name(&record.summary())) },
         detail: html! {
@@ -213,13 +230,12 @@ fn record(visit: &Visit, record: &Record) -> Step {
     }
 }
 
-fn event(visit: &Visit, entry: &outbox::Entry, received: &[Claim]) -> Step {
+fn event(visit: &Visit, entry: &outbox::Entry, received: &[Claim]) -> Item {
     let state = rows::event_state(entry.state);
     let id = entry.event.id();
     let claims = received.iter().filter(|claim| claim.key == id);
     let consumers: Vec<&str> = claims.map(|claim| claim.consumer.as_str()).collect();
-    Step {
-        at: Some(entry.event.published_at()),
+    Item {
         tone: if entry.error.is_some() { state.tone } else { Tone::Plain },
         title: html! {
             "Published " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) } " " (rows::state(state))

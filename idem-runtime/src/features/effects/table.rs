@@ -206,10 +206,15 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// Those of [`list`](Self::list).
     pub async fn of_message(&self, key: &str) -> Result<Vec<Entry>, Error> {
+        self.of_messages(&[key.to_owned()], 100).await
+    }
+
+    pub(crate) async fn of_messages(&self, keys: &[String], limit: u32) -> Result<Vec<Entry>, Error> {
         let consumers = consumers_in(&self.pool, "idem_effects").await?;
         let consumers = one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
-        let condition = format!("{consumers} AND message_id = {}", DB::SYNTAX.text(key));
-        self.entries(&self.status().await?, &condition, 100).await
+        let keys = one_of("message_id", keys.iter().map(|key| DB::SYNTAX.text(key)));
+        self.entries(&self.status().await?, &format!("{consumers} AND {keys}"), limit)
+            .await
     }
 
     /// The entry with this key, whatever its status.

@@ -92,6 +92,7 @@ impl Record {
             Action::Adopt => format!("named the namespace `{consumer}` as an owner"),
             Action::Forget => "removed the claim".to_owned(),
             Action::Erase => "erased the message's data".to_owned(),
+            Action::Fail => "first failed on it".to_owned(),
             Action::Other => "made a change that only a newer release knows".to_owned(),
         }
     }
@@ -145,10 +146,13 @@ pub enum Action {
     Accept,
     /// A namespace became the owner of handlers or of the outbox. The record's `consumer` is that namespace.
     Adopt,
+    /// A handler first failed on a message whose letter was marked for replay later. A replay deletes the letter, so this record
+    /// keeps the time. It is no operator's change, and [`history`](crate::operator::Actions::history) leaves it out.
+    Fail,
 }
 
 impl Action {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Replay,
         Self::Unmark,
         Self::Correct,
@@ -170,6 +174,7 @@ impl Action {
         Self::Dismiss,
         Self::Accept,
         Self::Adopt,
+        Self::Fail,
     ];
 
     /// The variant's name in snake case, as it is stored.
@@ -197,6 +202,7 @@ impl Action {
             Self::Dismiss => "dismiss",
             Self::Accept => "accept",
             Self::Adopt => "adopt",
+            Self::Fail => "fail",
             Self::Other => "other",
         }
     }

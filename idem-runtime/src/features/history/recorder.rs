@@ -89,6 +89,26 @@ impl<'w> Recorder<'w> {
         Some(insert(&rows.join(", ")))
     }
 
+    /// Records when each of these dead letters first failed, unless that is on record. Call it before they are replayed.
+    #[cfg(all(feature = "effects", feature = "outbox"))]
+    pub(crate) async fn write_failures<DB: Backend>(
+        &self,
+        conn: &mut DB::Connection,
+        letters: &[i64],
+    ) -> sqlx::Result<()> {
+        if !self.is_active || letters.is_empty() {
+            return Ok(());
+        }
+        let action = Action::Fail.name();
+        let insert = format!(
+            "INSERT INTO idem_history (version, acted_at, actor, action, consumer, message_id, business_key, letter) \
+             SELECT {VERSION}, first_at, '', '{action}', consumer, message_id, business_key, id FROM idem_dead_letters AS l \
+             WHERE {} AND NOT EXISTS (SELECT 1 FROM idem_history AS h WHERE h.letter = l.id AND h.action = '{action}')",
+            crate::backend::syntax::one_of("id", letters)
+        );
+        DB::query(conn, insert).await.map(drop)
+    }
+
     /// Records an action with its data. `contents` has the data that was replaced, and then the replacement.
     pub(crate) async fn write_with<DB: Backend>(
         &self,

@@ -294,6 +294,13 @@ impl Filter {
         self
     }
 
+    /// Only the rows in these lanes.
+    #[cfg(feature = "effects")]
+    pub(crate) fn lanes(mut self, lanes: impl IntoIterator<Item = i64>) -> Self {
+        self.conditions.and(one_of("lane", lanes));
+        self
+    }
+
     /// Only the rows after this position, for the next page of a list.
     pub fn after(mut self, position: i64) -> Self {
         self.conditions.and(format!("id > {position}"));

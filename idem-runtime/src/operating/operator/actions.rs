@@ -14,6 +14,7 @@ pub(super) mod outcome;
 mod replicas;
 pub(super) mod search;
 pub(super) mod settle;
+pub(super) mod trace;
 
 use sqlx::Pool;
 
@@ -81,11 +82,10 @@ impl<DB: Backend> Actions<DB> {
     ///
     /// Returns `None` if the history table is missing, or the user may not read it.
     pub async fn history(&self, keys: &[String], limit: u32) -> Result<Option<Vec<Record>>, Error> {
-        let condition = if keys.is_empty() {
-            "1 = 1".to_owned()
-        } else {
-            Self::has_key(keys)
-        };
+        let mut condition = format!("action <> '{}'", Action::Fail.name());
+        if !keys.is_empty() {
+            condition = format!("{condition} AND {}", Self::has_key(keys));
+        }
         self.records(&condition, limit).await
     }
 

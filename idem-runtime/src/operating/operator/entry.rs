@@ -1,7 +1,9 @@
 //! Claims and their tables, as operators see them.
 
+use std::time::SystemTime;
+
 use crate::backend::operations::{Consumer, Table, Timestamp};
-use crate::message::tombstone::{PINNED, Tombstone};
+use crate::message::tombstone::{PINNED, Tombstone, time_of};
 
 /// Describes which claims tables exist, and which columns and indexes they have.
 #[derive(Debug, Clone)]
@@ -108,6 +110,7 @@ impl Claim {
             state: state(tombstone.is_discarded),
             version: tombstone.version,
             attempts: tombstone.attempts,
+            first_at: time_of(tombstone.first_at),
         });
         self.unprocessed = unprocessed.collect();
 
@@ -161,4 +164,6 @@ pub struct Unprocessed {
     pub version: Option<i64>,
     /// How often the message was tried.
     pub attempts: u32,
+    /// When it first failed.
+    pub first_at: SystemTime,
 }

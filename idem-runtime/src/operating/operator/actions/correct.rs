@@ -232,6 +232,7 @@ async fn correct<DB: Backend>(
     };
     DB::query(conn, format!("UPDATE idem_dead_letters SET {MARK} WHERE id = {id}")).await?;
     fill::<DB>(conn, id, "corrected", payload).await?;
+    recorder.write_failures::<DB>(conn, &[id]).await?;
     let data = [plan.contents.received.payload(), payload];
     recorder
         .write_with::<DB>(conn, Action::Correct, &subject, data)

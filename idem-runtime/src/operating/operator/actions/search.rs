@@ -71,7 +71,7 @@ impl<DB: Backend> Actions<DB> {
 
     /// Returns the `key` column of the matching rows among the newest rows of `table`. Finds nothing if the table
     /// `needed` is missing, or the user may not run the query.
-    async fn newest(
+    pub(super) async fn newest(
         &self,
         needed: &SideTable,
         table: &str,

@@ -351,6 +351,9 @@ async fn settle_unchanged<DB: Backend>(
         return Ok(Err(changed("effect")));
     }
 
+    let letters: Vec<i64> = plan.letters.iter().map(|letter| letter.id).collect();
+    recorder.write_failures::<DB>(conn, &letters).await?;
+
     // Record the settlement in the operators' history, with the old result and the new one.
     let subject = Subject {
         effect: Some(entry.key.to_string()),

@@ -223,8 +223,13 @@ async fn mark_chunk<DB: Backend>(
     }
 
     // Mark the letters, and record that in the operators' history.
-    let marked = one_of("id", subjects.iter().filter_map(|subject| subject.letter));
-    DB::query(conn, mark::statement(&marked, rate.map(|rate| rate.max(1)))).await?;
+    let marked: Vec<i64> = subjects.iter().filter_map(|subject| subject.letter).collect();
+    recorder.write_failures::<DB>(conn, &marked).await?;
+    DB::query(
+        conn,
+        mark::statement(&one_of("id", marked), rate.map(|rate| rate.max(1))),
+    )
+    .await?;
     recorder.write::<DB>(conn, Action::Replay, &subjects).await?;
     Ok(items)
 }

@@ -1,0 +1,311 @@
+//! Collects what the tables know about the messages with one id or ordering key.
+
+use std::collections::BTreeSet;
+
+use crate::backend::Backend;
+use crate::backend::inbox::names;
+use crate::backend::letters::has_id;
+use crate::backend::statement::Values;
+use crate::backend::syntax::one_of;
+use crate::backend::tables::{INBOX_TABLE, LETTERS, SideTable};
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::features::attempts::entry::Attempts;
+use crate::features::dead_letters::entry::Letter;
+use crate::features::dead_letters::filter::Filter as LetterFilter;
+use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, select};
+use crate::features::dead_letters::table::DeadLetters;
+use crate::features::effects::entry::Entry as Effect;
+use crate::features::effects::table::Ledger;
+use crate::features::finished::call::CallOutcome;
+use crate::features::finished::entry::Finished;
+use crate::features::finished::table::FinishedMessages;
+use crate::features::history::entry::{Action, Record};
+use crate::features::inbox;
+use crate::features::inbox::row::lane;
+use crate::operating::operator::Operator;
+use crate::operating::operator::actions::Actions;
+use crate::operating::operator::entry::{Claim, State};
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+use crate::util::decode::EVENT_KEY;
+
+/// The most finished messages, waiting messages, dead letters and records of a trace.
+const MOST: u32 = 100;
+
+/// The most handlers' keys that are looked up. One message can have thousands of parts.
+const MOST_KEYS: u32 = 500;
+
+/// Everything that is stored about the messages with one id or ordering key, or with one key of a handler.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Trace {
+    /// The newest hundred of the messages that a service has kept.
+    pub finished: Vec<Finished>,
+    /// The messages in the inbox, and the copies that wait there for a single handler.
+    pub waiting: Vec<inbox::Entry>,
+    /// The dead letters, including archived ones.
+    pub letters: Vec<Letter>,
+    /// The handlers' claims.
+    pub claims: Vec<Claim>,
+    /// The counts of attempts.
+    pub attempts: Vec<Attempts>,
+    /// The handlers' effects.
+    pub effects: Vec<Effect>,
+    /// What operators have done, and the [first failures](Action::Fail) of replayed letters, the newest first.
+    pub records: Vec<Record>,
+    /// Sentences about what could not be searched, or was left out. Backticks mark code.
+    pub gaps: Vec<&'static str>,
+}
+
+impl Trace {
+    /// Whether nothing was found.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        let messages = self.finished.len() + self.waiting.len() + self.letters.len();
+        messages + self.claims.len() + self.attempts.len() + self.effects.len() + self.records.len() == 0
+    }
+}
+
+/// The keys whose rows belong to a trace.
+struct Keys {
+    /// The text that was searched for in each form in which it may be stored, and the ids of the messages that were found.
+    of_any: BTreeSet<String>,
+    /// A handler's own keys for those messages. Another handler may use the same key for something else.
+    of_handlers: BTreeSet<(String, String)>,
+}
+
+impl Keys {
+    fn new(spellings: &[String], trace: &Trace) -> Self {
+        let mut keys = Self {
+            of_any: spellings.iter().cloned().collect(),
+            of_handlers: BTreeSet::new(),
+        };
+        for message in &trace.finished {
+            keys.of_any.insert(message.id.clone());
+            for call in &message.calls {
+                keys.add(&call.handler, call.keys.iter().cloned());
+            }
+        }
+        for entry in &trace.waiting {
+            keys.of_any.insert(entry.id.clone());
+            keys.add(entry.handler.as_deref().unwrap_or_default(), entry.key.clone());
+        }
+        for letter in &trace.letters {
+            keys.add(&letter.consumer, letter.key.clone());
+            keys.add(
+                &letter.consumer,
+                letter.business_key.as_ref().map(|key| format!("|{key}")),
+            );
+        }
+        keys.of_any.remove("");
+        keys
+    }
+
+    fn add(&mut self, handler: &str, keys: impl IntoIterator<Item = String>) {
+        self.of_handlers
+            .extend(keys.into_iter().map(|key| (handler.to_owned(), key)));
+    }
+
+    fn all(&self) -> Vec<String> {
+        let own = self
+            .of_handlers
+            .iter()
+            .map(|(_, key)| key)
+            .filter(|key| !self.of_any.contains(*key));
+        self.of_any
+            .iter()
+            .chain(own.take(MOST_KEYS as usize))
+            .cloned()
+            .collect()
+    }
+
+    fn has(&self, handler: &str, key: &str) -> bool {
+        self.of_any.contains(key) || self.of_handlers.contains(&(handler.to_owned(), key.to_owned()))
+    }
+}
+
+impl<DB: Backend> Actions<DB> {
+    /// Finds the messages that have this text as their id, their ordering key or a handler's key, and what has become of them.
+    ///
+    /// # Errors
+    ///
+    /// If the database fails. A missing table is no error, unless it is that of the claims.
+    pub async fn trace(&self, text: &str) -> Result<Trace, Error> {
+        // A key is stored with `\` and `|` escaped, and a business key after a `|`.
+        let plain = [text.to_owned(), text.replace('\\', "\\\\").replace('|', "\\|")];
+        let spellings: BTreeSet<String> = plain.into_iter().flat_map(|key| [format!("|{key}"), key]).collect();
+        let spellings = Vec::from_iter(spellings);
+
+        // Find the messages first, because they say which keys their handlers have used.
+        let mut trace = Trace::default();
+        self.trace_finished(text, &spellings, &mut trace).await?;
+        trace.waiting = self.waiting_with(text).await?;
+        let has_letters = self.exists(&LETTERS).await?;
+        if has_letters {
+            let ordered = LetterFilter::all().ids(self.newest_with_key(&LETTERS, text).await?);
+            trace.letters = DeadLetters::new(&self.pool).list(&ordered, MOST).await?;
+        }
+        let keys = Keys::new(&spellings, &trace);
+
+        trace.claims = self.claims_with(&keys).await.map_err(Error::database(Step::Doctor))?;
+        if has_letters {
+            self.trace_letters(&spellings, &keys, &mut trace).await?;
+            trace.attempts = self.attempts_with(text, &spellings).await?;
+            trace.effects = Ledger::new(&self.pool).of_messages(&keys.all(), MOST_KEYS).await?;
+            trace
+                .effects
+                .retain(|effect| keys.has(&effect.consumer, &effect.message));
+        } else {
+            trace
+                .gaps
+                .push("This database has no tables for attempts, dead letters and effects.");
+        }
+
+        let Some(mut records) = self.records(&Self::has_key(&keys.all()), MOST).await? else {
+            let gap = "Operators' changes are not recorded, because the table `idem_history` is missing or unreadable.";
+            trace.gaps.push(gap);
+            return Ok(trace);
+        };
+        records.retain(|record| {
+            let handler = record.consumer.as_deref().unwrap_or_default();
+            let mut own = record.key.iter().chain(&record.business_key);
+            let has_letter = trace.letters.iter().any(|letter| Some(letter.id) == record.letter);
+            own.any(|key| keys.has(handler, key)) && !(record.action == Action::Fail && has_letter)
+        });
+        trace.records = records;
+        Ok(trace)
+    }
+
+    pub(super) async fn exists(&self, table: &SideTable) -> Result<bool, Error> {
+        autonomous::exists(&mut ConnectionGuard::acquire(&self.pool).await?, table).await
+    }
+
+    async fn trace_finished(&self, text: &str, spellings: &[String], trace: &mut Trace) -> Result<(), Error> {
+        let table = FinishedMessages::new(&self.pool);
+        let Some(mut digests) = table.find(text.as_bytes(), spellings, MOST as usize + 1).await? else {
+            trace
+                .gaps
+                .push("A finished message is only kept by a service with `keep_finished`.");
+            return Ok(());
+        };
+        if digests.len() > MOST as usize {
+            digests.pop();
+            trace.gaps.push("Only the newest 100 finished messages are shown.");
+        }
+        trace.finished = table.read(&digests, Finished::PAYLOAD_BYTES).await?;
+        Ok(())
+    }
+
+    /// Returns the rows of the inbox with this id or ordering key.
+    async fn waiting_with(&self, text: &str) -> Result<Vec<inbox::Entry>, Error> {
+        if !self.exists(&INBOX_TABLE).await? {
+            return Ok(Vec::new());
+        }
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let lanes = guard.run(|conn| async move {
+            let mut lanes = Vec::new();
+            for queue in names::<DB>(conn, "queue", "1 = 1").await? {
+                let of_queue = format!("queue = {}", DB::SYNTAX.text(&queue));
+                let handlers = names::<DB>(conn, "handler", &of_queue).await?;
+                lanes.extend(handlers.iter().map(|handler| lane(&queue, handler, text.as_bytes())));
+            }
+            Ok(lanes)
+        });
+        let lanes = lanes.await.map_err(Error::at_inbox)?;
+        drop(guard);
+
+        // A delayed message is in no lane until it is due.
+        let delayed = self.newest_with_key(&INBOX_TABLE, text).await?;
+        let all = inbox::Filter::all;
+        let mut waiting = Vec::new();
+        for filter in [all().id(text), all().lanes(lanes), all().positions(delayed)] {
+            waiting.extend(filter.list(&self.pool, MOST as usize).await?);
+        }
+        waiting.sort_by_key(|entry| entry.position);
+        waiting.dedup_by_key(|entry| entry.position);
+        inbox::Entry::find_keys(&self.pool, &mut waiting).await;
+        Ok(waiting)
+    }
+
+    /// Returns the ids of the rows whose header has this ordering key. No index has it, so only the newest rows are searched.
+    async fn newest_with_key(&self, table: &SideTable, key: &str) -> Result<Vec<i64>, Error> {
+        let headers = &DB::SYNTAX.headers;
+        let mut values = Values::default();
+        let header = (headers.header)(&format!("'{}:{EVENT_KEY}'", EVENT_KEY.len()), &values.text(key));
+        self.newest(
+            table,
+            table.name,
+            "id",
+            &(headers.contains)("headers", &header),
+            &values,
+        )
+        .await
+    }
+
+    async fn claims_with(&self, keys: &Keys) -> sqlx::Result<Vec<Claim>> {
+        let operator = Operator::new(&self.pool);
+        let mut claims = Vec::new();
+        for table in operator.shape().await?.tables() {
+            let consumers = operator.consumers(table, MOST_CONSUMERS).await?;
+            claims.extend(operator.find_among(table, &consumers, &keys.all()).await?);
+        }
+        claims.retain(|claim| keys.has(&claim.consumer, &claim.key));
+        Ok(claims)
+    }
+
+    /// Adds the dead letters with these keys. The trace has to have its claims.
+    async fn trace_letters(&self, spellings: &[String], keys: &Keys, trace: &mut Trace) -> Result<(), Error> {
+        let sql = DB::SYNTAX;
+        let consumers = consumers_in(&self.pool, LETTERS.name).await?;
+        let consumers = one_of("consumer", consumers.iter().map(|name| sql.text(name)));
+        let mut conditions = vec![one_of("message_id", keys.all().iter().map(|key| sql.text(key)))];
+
+        // No index has the id of a letter without a key, or a business key. So only look for those that may exist.
+        let may_be_dead = |message: &&Finished| {
+            message.calls.is_empty() || message.calls.iter().any(|call| call.outcome == CallOutcome::Dead)
+        };
+        let ids = trace.finished.iter().filter(may_be_dead).map(|message| &message.id);
+        let ids: Vec<String> = spellings
+            .iter()
+            .chain(ids)
+            .map(|id| has_id(sql, &sql.text(id)))
+            .collect();
+        conditions.push(format!("message_id IS NULL AND ({})", ids.join(" OR ")));
+        let given_up = trace.claims.iter().filter(|claim| claim.state == State::GivenUp);
+        let business_keys = given_up.filter(|claim| claim.key.starts_with('|'));
+        conditions.push(one_of("business_key", business_keys.map(|claim| sql.text(&claim.key))));
+
+        for condition in conditions {
+            let columns = Letter::COLUMNS;
+            let query =
+                format!("SELECT {columns} FROM idem_dead_letters WHERE {consumers} AND {condition} LIMIT {MOST}");
+            let mut letters = select(&self.pool, &query, Letter::read).await?;
+            letters.retain(|letter| match (&letter.key, &letter.business_key) {
+                (Some(key), None) => keys.has(&letter.consumer, key),
+                _ => true,
+            });
+            trace.letters.extend(letters);
+        }
+        trace.letters.sort_by_key(|letter| letter.id);
+        trace.letters.dedup_by_key(|letter| letter.id);
+        Ok(())
+    }
+
+    async fn attempts_with(&self, id: &str, spellings: &[String]) -> Result<Vec<Attempts>, Error> {
+        let letters = DeadLetters::new(&self.pool);
+        let mut attempts = Vec::new();
+        for key in spellings {
+            attempts.extend(letters.attempts(key).await?);
+        }
+
+        // A handler's key need not be the message's id.
+        for key in letters.retried_keys(id).await? {
+            if !spellings.contains(&key) {
+                let all = letters.attempts(&key).await?.into_iter();
+                attempts.extend(all.filter(|attempts| attempts.retry.is_some()));
+            }
+        }
+        Ok(attempts)
+    }
+}
