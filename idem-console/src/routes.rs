@@ -123,6 +123,7 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
         ["message"] => message::show(app, visit).boxed(),
         ["pause"] => async { overview::pause::ask(visit) }.boxed(),
         ["message", "erase"] => message::erase::ask(app, visit).boxed(),
+        ["message", "rerun"] => message::rerun::ask(app, visit).boxed(),
         ["letters"] => letters::list::show(app, visit).boxed(),
         // The last argument is `is_drop`.
         ["letters", "replay"] => letters::bulk::ask(app, visit, false).boxed(),
@@ -154,6 +155,7 @@ fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str
         ["resume"] => overview::pause::resume(app, visit).boxed(),
         ["dismiss"] => overview::pause::dismiss(app, visit).boxed(),
         ["message", "erase"] => message::erase::submit(app, visit).boxed(),
+        ["message", "rerun"] => message::rerun::submit(app, visit).boxed(),
         // The last argument is `is_drop`.
         ["letters", "replay"] => letters::bulk::start(app, visit, false).boxed(),
         ["letters", "drop"] => letters::bulk::start(app, visit, true).boxed(),

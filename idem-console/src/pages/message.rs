@@ -2,6 +2,7 @@
 
 pub(crate) mod erase;
 mod mentions;
+pub(crate) mod rerun;
 mod spellings;
 pub(super) mod story;
 mod timeline;

@@ -114,6 +114,7 @@ fn notice(visit: &Visit) -> Option<String> {
         "retried" => format!("{changed} will be retried immediately."),
         "dropped" | "inbox-dropped" => format!("Dropped {changed}."),
         "inbox-ran" => format!("Made {changed} due."),
+        "inbox-rerun" => format!("Queued {changed} again."),
         "resent" => format!("Put {changed} back into the outbox."),
         "letters-replay" => format!(
             "Marked {changed} for replay, and skipped {}. {}",

@@ -32,7 +32,7 @@ fn man_pages_are_generated_for_each_command() {
     let directory = TempDir::new().unwrap();
     let pages = directory.path().join("man1");
     let written = run(&["man", pages.to_str().unwrap()]).done();
-    assert!(written.starts_with("49 man pages written to"), "{written}");
+    assert!(written.starts_with("51 man pages written to"), "{written}");
     for command in [
         "",
         "-schema",

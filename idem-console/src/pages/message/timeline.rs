@@ -34,7 +34,7 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Marku
     for (at, step) in steps(trace) {
         let item = match step {
             Step::Sent(message) => sent(visit, message),
-            Step::Call(message, row) => call(visit, message, row),
+            Step::Call(message, row) => call(visit, message, row, trace),
             Step::Effect(entry) => effect(visit, entry),
             Step::Attempts(counter) => attempts(visit, counter, trace),
             Step::FirstFailure(handler) => first_failure(handler),
@@ -109,7 +109,7 @@ fn sent(visit: &Visit, message: &Finished) -> Item {
     }
 }
 
-fn call(visit: &Visit, message: &Finished, call: &FinishedCall) -> Item {
+fn call(visit: &Visit, message: &Finished, call: &FinishedCall, trace: &Trace) -> Item {
     let (tone, verb, reason) = match call.outcome {
         CallOutcome::Processed => (Tone::Good, " processed ", ""),
         CallOutcome::Skipped => (Tone::Plain, " skipped ", ", as a duplicate or an old version"),
@@ -118,7 +118,32 @@ fn call(visit: &Visit, message: &Finished, call: &FinishedCall) -> Item {
     Item {
         tone,
         title: html! { strong { (name(&call.handler)) } (verb) (data(visit, &message.message_type, 200)) (reason) },
-        detail: html! { (message_link(visit, &message.id)) },
+        detail: html! {
+            (message_link(visit, &message.id))
+            @if visit.may_change() && message.bytes.is_some() && has_made_claim(call, trace) {
+                @let fields = visit.params.only(&["id"]).with("handler", &call.handler).with("digest", &message.digest);
+                " " a.button.small href=(visit.url_with("/message/rerun", &fields)) { "Rerun…" }
+            }
+        },
+    }
+}
+
+/// Whether this call stands for a claim that still exists. A message that was redelivered after a crash may only be kept as skipped.
+fn has_made_claim(call: &FinishedCall, trace: &Trace) -> bool {
+    let is_same = |handler: &str, key: &String| handler == call.handler && call.keys.contains(key);
+    let mut claims = trace.claims.iter();
+    let has_claim = claims.any(|claim| claim.state == State::Done && is_same(&claim.consumer, &claim.key));
+    let mut processed = trace
+        .finished
+        .iter()
+        .flat_map(|message| &message.calls)
+        .filter(|other| other.outcome == CallOutcome::Processed);
+    match call.outcome {
+        CallOutcome::Processed => has_claim,
+        CallOutcome::Skipped => {
+            has_claim && !processed.any(|other| other.keys.iter().any(|key| is_same(&other.handler, key)))
+        }
+        _ => false,
     }
 }
 

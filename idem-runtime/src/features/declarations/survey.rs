@@ -44,6 +44,8 @@ pub struct Summary {
     pub declarations: Vec<String>,
     /// When a program with this handler last started.
     pub last_start: SystemTime,
+    /// Whether a current declaration has an effect with `no_ledger`.
+    pub has_effect_without_ledger: bool,
 }
 
 impl Records {
@@ -111,8 +113,10 @@ impl Summary {
                 declarations.push(text);
             }
         }
+        let mut effects = current.clone().flat_map(|entry| &entry.declaration.effects);
         Some(Self {
             consumer,
+            has_effect_without_ledger: effects.any(|effect| !effect.has_ledger),
             last_start: time_of(current.map(|entry| entry.started_at).max()?),
             owner: record.owner,
             retain: record.windows.retain.map(decode),

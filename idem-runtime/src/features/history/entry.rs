@@ -91,6 +91,7 @@ impl Record {
             Action::Accept => format!("accepted the change `{consumer}`"),
             Action::Adopt => format!("named the namespace `{consumer}` as an owner"),
             Action::Forget => "removed the claim".to_owned(),
+            Action::Rerun => "removed the claim, and queued the message again".to_owned(),
             Action::Erase => "erased the message's data".to_owned(),
             Action::Fail => "first failed on it".to_owned(),
             Action::Other => "made a change that only a newer release knows".to_owned(),
@@ -149,10 +150,12 @@ pub enum Action {
     /// A handler first failed on a message whose letter was marked for replay later. A replay deletes the letter, so this record
     /// keeps the time. It is no operator's change, and [`history`](crate::operator::Actions::history) leaves it out.
     Fail,
+    /// A claim was removed, and its finished message was queued for that handler again.
+    Rerun,
 }
 
 impl Action {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::Replay,
         Self::Unmark,
         Self::Correct,
@@ -175,6 +178,7 @@ impl Action {
         Self::Accept,
         Self::Adopt,
         Self::Fail,
+        Self::Rerun,
     ];
 
     /// The variant's name in snake case, as it is stored.
@@ -203,6 +207,7 @@ impl Action {
             Self::Accept => "accept",
             Self::Adopt => "adopt",
             Self::Fail => "fail",
+            Self::Rerun => "rerun",
             Self::Other => "other",
         }
     }

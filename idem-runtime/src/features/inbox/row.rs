@@ -208,7 +208,7 @@ impl NewRow {
     }
 
     /// Returns the INSERT of these rows.
-    pub(super) fn insert(sql: &Syntax, queue: &str, rows: Vec<Self>) -> Statement {
+    pub(crate) fn insert(sql: &Syntax, queue: &str, rows: Vec<Self>) -> Statement {
         let into = format!("idem_inbox ({})", Self::COLUMNS);
         let now = sql.now;
         let ready = State::Ready.name();

@@ -12,6 +12,7 @@ pub(super) mod jobs;
 pub(super) mod letters;
 pub(super) mod outcome;
 mod replicas;
+pub(super) mod rerun;
 pub(super) mod search;
 pub(super) mod settle;
 pub(super) mod trace;

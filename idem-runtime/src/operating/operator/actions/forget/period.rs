@@ -18,7 +18,7 @@ use crate::operating::operator::{IS_BUSINESS_KEY, Operator, lossy};
 const PAGE: usize = 20_000;
 
 /// How many claims one transaction removes.
-const CHUNK: usize = 400;
+pub(crate) const CHUNK: usize = 400;
 
 /// The condition that a claim's message was processed, and is neither a dead letter nor dropped.
 const IS_DONE: &str = "coalesce(result, '') NOT LIKE '!%'";
@@ -67,6 +67,27 @@ impl<DB: Backend> Actions<DB> {
         period: Range<SystemTime>,
         takes_business_keys: bool,
     ) -> Result<ForgetPeriodPlan, ActionError> {
+        let mut plan = ForgetPeriodPlan {
+            unprocessed: 0,
+            business_keys: 0,
+            claims: Vec::new(),
+            consumer: consumer.to_owned(),
+            condition: self.claims_in_period(consumer, &period).await?,
+        };
+        let operator = Operator::new(&self.pool);
+        for table in operator.shape().await.map_err(failed)?.tables() {
+            let read = read_claims(&operator, table, takes_business_keys, &mut plan);
+            read.await.map_err(failed)?;
+        }
+        Ok(plan)
+    }
+
+    /// Returns the condition for a handler's claims in a period. It objects if those must not be removed.
+    pub(crate) async fn claims_in_period(
+        &self,
+        consumer: &str,
+        period: &Range<SystemTime>,
+    ) -> Result<String, ActionError> {
         let sql = DB::OPERATOR_SQL;
         let operator = Operator::new(&self.pool);
         let since = (sql.time)(period.start);
@@ -95,19 +116,9 @@ impl<DB: Backend> Actions<DB> {
             let remedy = "have the sender publish each aggregate again with a higher version";
             return Err(ObjectionKind::Conflict.because(what, remedy).into());
         }
-
-        let mut plan = ForgetPeriodPlan {
-            unprocessed: 0,
-            business_keys: 0,
-            claims: Vec::new(),
-            consumer: consumer.to_owned(),
-            condition: format!("{of_consumer} AND processed_at >= {since} AND processed_at < {until}"),
-        };
-        for table in operator.shape().await.map_err(failed)?.tables() {
-            let read = read_claims(&operator, table, takes_business_keys, &mut plan);
-            read.await.map_err(failed)?;
-        }
-        Ok(plan)
+        Ok(format!(
+            "{of_consumer} AND processed_at >= {since} AND processed_at < {until}"
+        ))
     }
 
     /// Removes the plan's claims in short transactions. A claim that was rewritten after the plan was made stays. The result's
@@ -179,25 +190,13 @@ async fn remove<DB: Backend>(
     let Some((table, _)) = chunk.first() else {
         return Ok(Vec::new());
     };
-    // Use plain constants. PostgreSQL would evaluate each conversion again for every row of the period.
-    let keys = one_of("message_id", chunk.iter().map(|(_, key)| DB::SYNTAX.text(key)));
-    let claims = format!(
-        "FROM {} WHERE {} AND {keys} AND {IS_DONE}",
-        table.name(),
-        plan.condition
-    );
-
     let mut tx = operator.begin().await?;
     // SQLite has no FOR UPDATE, and could not start writing after a read if another process has written meanwhile.
     if DB::SYNTAX.is_embedded {
         DB::query(&mut tx, "DELETE FROM processed_messages WHERE 1 = 0").await?;
     }
-    let locked = DB::query(&mut tx, format!("SELECT message_id {claims} {}", DB::SYNTAX.for_update)).await?;
-    let mut removed = Vec::new();
-    for row in locked.rows {
-        removed.extend(lossy(&*row, 0)?);
-    }
-    DB::query(&mut tx, format!("DELETE {claims}")).await?;
+    let keys: Vec<&str> = chunk.iter().map(|(_, key)| key.as_str()).collect();
+    let removed = remove_claims::<DB>(&mut tx, *table, &plan.condition, &keys).await?;
 
     let subject = |key: &String| Subject {
         previous_state: Some("done".to_owned()),
@@ -206,5 +205,29 @@ async fn remove<DB: Backend>(
     let subjects: Vec<Subject> = removed.iter().map(subject).collect();
     recorder.write::<DB>(&mut tx, Action::Forget, &subjects).await?;
     tx.commit().await?;
+    Ok(removed)
+}
+
+/// Returns the FROM and WHERE clauses for those claims of processed messages that meet `condition` and have one of these keys.
+pub(crate) fn done_claims<DB: Backend>(table: Table, condition: &str, keys: &[&str]) -> String {
+    // Use plain constants. PostgreSQL would evaluate each conversion again for every row of the period.
+    let keys = one_of("message_id", keys.iter().map(|key| DB::SYNTAX.text(key)));
+    format!("FROM {} WHERE {condition} AND {keys} AND {IS_DONE}", table.name())
+}
+
+/// Removes the [`done_claims`] in an open transaction, and returns their keys.
+pub(crate) async fn remove_claims<DB: Backend>(
+    conn: &mut DB::Connection,
+    table: Table,
+    condition: &str,
+    keys: &[&str],
+) -> sqlx::Result<Vec<String>> {
+    let claims = done_claims::<DB>(table, condition, keys);
+    let locked = DB::query(conn, format!("SELECT message_id {claims} {}", DB::SYNTAX.for_update)).await?;
+    let mut removed = Vec::new();
+    for row in locked.rows {
+        removed.extend(lossy(&*row, 0)?);
+    }
+    DB::query(conn, format!("DELETE {claims}")).await?;
     Ok(removed)
 }

@@ -1,0 +1,10 @@
+//! Runs finished messages again for one handler.
+//!
+//! Messages are selected by the time of their claims. Each step removes some claims and queues a copy of their messages in one
+//! transaction, and a copy that has run has a new claim. So the same period never selects a message twice.
+
+mod apply;
+mod plan;
+mod select;
+
+pub use plan::{LeftOut, Rerun, RerunPlan};

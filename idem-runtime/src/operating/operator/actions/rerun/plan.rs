@@ -1,0 +1,151 @@
+//! What an operator asks to rerun, and what that would do.
+
+use std::ops::Range;
+use std::time::SystemTime;
+
+use crate::backend::operations::Table;
+use crate::features::finished::entry::Finished;
+use crate::util::finding::counted;
+
+/// Selects the finished messages that one handler is to run again.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Rerun {
+    pub(super) handler: String,
+    pub(super) period: Range<SystemTime>,
+    pub(super) digest: Option<String>,
+    pub(super) takes_business_keys: bool,
+    pub(super) takes_earlier_reruns: bool,
+}
+
+impl Rerun {
+    /// The messages whose claims the handler with this `consumer` has made in a period.
+    pub fn period(handler: &str, period: Range<SystemTime>) -> Self {
+        Self {
+            handler: handler.to_owned(),
+            period,
+            digest: None,
+            takes_business_keys: false,
+            takes_earlier_reruns: true,
+        }
+    }
+
+    /// The message with this [digest](Finished::digest), if its claim was made before this time. Its business key is removed too.
+    pub fn message(handler: &str, digest: &str, before: SystemTime) -> Self {
+        Self {
+            digest: Some(digest.to_owned()),
+            takes_business_keys: true,
+            ..Self::period(handler, SystemTime::UNIX_EPOCH..before)
+        }
+    }
+
+    /// Whether to include the messages with a business key, and remove that claim too. Default: no.
+    pub fn business_keys(mut self, are_included: bool) -> Self {
+        self.takes_business_keys = are_included;
+        self
+    }
+
+    /// Whether to include the messages that have been rerun before. Default: yes.
+    ///
+    /// Leave them out if the period's end moves with the clock. Otherwise repeating the action would select the claims that it has
+    /// caused itself.
+    pub fn earlier_reruns(mut self, are_included: bool) -> Self {
+        self.takes_earlier_reruns = are_included;
+        self
+    }
+}
+
+/// How much of a period a rerun leaves out, by reason.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct LeftOut {
+    /// Claims of messages that are dead letters, or were dropped.
+    pub unprocessed: u64,
+    /// Claims whose messages were not kept, have expired, were too large, or have been erased.
+    pub not_kept: u64,
+    /// Messages whose claims have been pruned or removed, for example by a rerun that has not run them yet.
+    pub without_claim: u64,
+    /// Messages with a business key, unless those were asked for.
+    pub business_keys: u64,
+    /// Messages whose source no process has reported with this handler and an inbox.
+    pub without_inbox: u64,
+    /// Messages that have been rerun already.
+    pub rerun_before: u64,
+}
+
+impl LeftOut {
+    /// Describes each count that is not zero, as in "2 messages with a business key".
+    #[must_use]
+    pub fn reasons(&self) -> Vec<String> {
+        let all = [
+            (self.unprocessed, "claim", "of dead or dropped messages"),
+            (
+                self.not_kept,
+                "claim",
+                "of messages that are not kept, or only without their payload",
+            ),
+            (self.without_claim, "message", "whose claim has been pruned or removed"),
+            (self.business_keys, "message", "with a business key"),
+            (
+                self.without_inbox,
+                "message",
+                "from a source that no process has reported with an inbox and this handler",
+            ),
+            (self.rerun_before, "message", "from an earlier rerun"),
+        ];
+        let some = all.into_iter().filter(|(count, ..)| *count > 0);
+        some.map(|(count, noun, reason)| format!("{} {reason}", counted(count, noun)))
+            .collect()
+    }
+}
+
+/// A message that is to run again, with the keys of its claims in the period.
+#[derive(Debug)]
+pub(super) struct PlannedMessage {
+    pub(super) message: Finished,
+    pub(super) keys: Vec<String>,
+}
+
+/// The finished messages that are about to be queued for one handler again.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RerunPlan {
+    /// What is left out.
+    pub left_out: LeftOut,
+    /// If the period begins before the oldest message that is kept for this handler, when that one was kept.
+    pub kept_since: Option<SystemTime>,
+    /// In the order in which the handler ran them.
+    pub(super) messages: Vec<PlannedMessage>,
+    pub(super) handler: String,
+    pub(super) is_paused: bool,
+    pub(super) tables: Vec<Table>,
+    /// The condition for the handler's claims in the period.
+    pub(super) condition: String,
+}
+
+impl RerunPlan {
+    /// The messages, without their payloads and calls, in the order in which they are queued.
+    #[must_use]
+    pub fn messages(&self) -> impl ExactSizeIterator<Item = &Finished> {
+        self.messages.iter().map(|planned| &planned.message)
+    }
+
+    /// Describes what the rerun would do, in whole sentences. Backticks mark code.
+    #[must_use]
+    pub fn consequences(&self) -> Vec<String> {
+        let handler = &self.handler;
+        let mut sentences = vec![
+            format!(
+                "`{handler}` runs these messages again in their order, and no other handler does. Nothing is undone, so work \
+                 that was correct happens twice."
+            ),
+            "Newer messages with the same ordering keys have already run, and these come after them.".to_owned(),
+            "An effect that is done keeps its result, and is not called again.".to_owned(),
+            "Events and jobs with derived ids keep them, so receivers that have had them skip them.".to_owned(),
+        ];
+        if self.is_paused {
+            sentences.push("The handler is paused, so the messages wait in the inbox until you resume it.".to_owned());
+        }
+        sentences
+    }
+}
