@@ -3,13 +3,16 @@
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 use idem::effects::{EffectKey, Status};
 
+use super::time::{Moment, moment};
+
 pub(super) const EXAMPLES: &str = "\
 Examples:
   idem effects list --status uncertain
   idem effects show 6K25C3A447HTKAM1RZNWDJ5T4Q
   idem effects settle 6K25C3A447HTKAM1RZNWDJ5T4Q --done '{\"id\": \"ch_17\"}'
   idem effects settle 6K25C3A447HTKAM1RZNWDJ5T4Q --not-done
-  idem effects settle --not-done --handler billing --status unanswered";
+  idem effects settle --not-done --handler billing --status unanswered
+  idem effects settle --undone --handler shipping --effect label --since 2026-11-30T09:15 --until 2026-11-30T10:40";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EffectsAction {
@@ -54,16 +57,45 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SettleArgs {
     /// The idempotency key, as it was sent to the provider
-    #[arg(required_unless_present_any = ["consumer", "status"], conflicts_with_all = ["consumer", "status"])]
+    #[arg(required_unless_present_any = ["consumer", "status", "effect"], conflicts_with_all = ["consumer", "status", "effect"])]
     pub(crate) key: Option<EffectKey>,
 
-    /// With --not-done and --status instead of a key, settle all such effects of this handler
-    #[arg(long, visible_alias = "handler", value_name = "NAME", requires = "status", conflicts_with_all = ["done", "undone"])]
+    /// Instead of a key, settle many effects of this handler: with --not-done and --status, or with --undone, --effect, --since and
+    /// --until
+    #[arg(
+        long,
+        visible_alias = "handler",
+        value_name = "NAME",
+        requires = "selection",
+        conflicts_with = "done"
+    )]
     pub(crate) consumer: Option<String>,
 
-    /// The status of the handler's effects that are to be settled
-    #[arg(long, value_enum, requires = "consumer")]
+    /// The status of the handler's effects that are to be settled as not done
+    #[arg(
+        long,
+        value_enum,
+        group = "selection",
+        requires = "consumer",
+        conflicts_with = "undone"
+    )]
     pub(crate) status: Option<EffectStatus>,
+
+    /// The name of the one effect whose calls are to be settled as undone; the handler has to be paused
+    #[arg(long, value_name = "NAME", group = "selection", requires_all = ["consumer", "since", "until"], conflicts_with = "not_done")]
+    pub(crate) effect: Option<String>,
+
+    /// The start of the period in which those calls were made: an age such as `2h`, or a time in UTC
+    #[arg(long, value_name = "TIME", value_parser = moment, requires = "effect", conflicts_with_all = ["key", "status"])]
+    pub(crate) since: Option<Moment>,
+
+    /// The end of that period, which is exclusive: `now`, an age, or a time
+    #[arg(long, value_name = "TIME", value_parser = moment, requires = "effect", conflicts_with_all = ["key", "status"])]
+    pub(crate) until: Option<Moment>,
+
+    /// List the handler's effects that would be settled, and change nothing
+    #[arg(long, conflicts_with = "key")]
+    pub(crate) dry_run: bool,
 
     #[command(flatten)]
     pub(crate) outcome: OutcomeArgs,

@@ -2,7 +2,6 @@
 
 mod many;
 
-use idem::effects::Status;
 use idem::failures::{Filter, Letter, State};
 use idem::operator::{ObjectionKind, Settlement};
 use idem::{Backend, DeadLetters};
@@ -30,10 +29,7 @@ struct Document {
 /// did not, or it was undone. Asks for confirmation unless `--yes` is given.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> Result<Report, Failure> {
     let Some(key) = args.key else {
-        // Without a key, clap has required a handler and a status.
-        let handler = args.consumer.as_deref().unwrap_or_default();
-        let status = args.status.map_or(Status::Unanswered, Status::from);
-        return many::run(database, handler, status, args.yes).await;
+        return many::run(database, args).await;
     };
     let settlement = match args.outcome.done.clone() {
         Some(result) if args.replace => Settlement::Replace(result),

@@ -1,5 +1,8 @@
 //! Selects rows of `idem_effects`, and writes that selection as a condition in SQL.
 
+use std::ops::Range;
+use std::time::SystemTime;
+
 use crate::backend::ledger::NOT_APPLIED;
 use crate::backend::syntax::{Conditions, Syntax, milliseconds, one_of};
 use crate::features::effects::entry::{Entry, Status};
@@ -29,6 +32,20 @@ impl Filter {
     /// Only effects of this consumer.
     pub fn consumer(mut self, consumer: impl Into<String>) -> Self {
         self.conditions.and_text("consumer", consumer.into());
+        self
+    }
+
+    /// Only effects with this name.
+    pub fn effect(mut self, name: impl Into<String>) -> Self {
+        self.conditions.and_text("effect", name.into());
+        self
+    }
+
+    /// Only effects that were first called, under their present key, in this period.
+    pub fn started(mut self, period: Range<SystemTime>) -> Self {
+        let [since, until] = [period.start, period.end].map(milliseconds);
+        self.conditions
+            .and(format!("first_at >= {since} AND first_at < {until}"));
         self
     }
 

@@ -33,6 +33,8 @@ pub(super) async fn walk(operator: &mut Operator) {
     member.report(Presence::Running, &Report::default()).await.unwrap();
     assert!(operator.succeeds("status --handler mail").contains("in 1 process"));
     operator.fails("pause --handler mails", 1, "such a handler", "choose from `mail`");
+    let undo = "effects settle --undone --handler mail --effect send --since 1h --until now";
+    operator.fails(undo, 1, "is not paused", "`idem pause --handler mail`");
     operator.succeeds("pause --handler mail");
     operator.succeeds("resume --handler mail");
     operator.succeeds("pause orders --service crm --why testing");

@@ -1,14 +1,16 @@
-//! `idem effects settle --not-done --handler --status` settles many calls of one handler.
+//! `idem effects settle --handler` settles many calls of one handler, as not done or as undone.
 
 use idem::Backend;
 use idem::effects::{EffectKey, Filter, Ledger, Status};
 use idem::operator::{ActionError, Objection, Settlement, SettlementPlan};
+use idem::replicas::Replicas;
 use serde::Serialize;
 
+use crate::args::SettleArgs;
 use crate::commands::action::{self, actions, explain};
-use crate::commands::shared::confirm;
+use crate::commands::shared::{TableAccess, confirm};
 use crate::database::Database;
-use crate::failure::Failure;
+use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::text::{self, Align};
 
@@ -19,7 +21,8 @@ const MOST: u32 = 1000;
 
 #[derive(Default, Serialize)]
 struct Document {
-    /// The keys of the calls that were settled.
+    dry_run: bool,
+    /// The keys of the calls that were settled, or would be.
     settled: Vec<String>,
     skipped: Vec<Skipped>,
     /// Whether more calls may match than one command takes.
@@ -53,18 +56,36 @@ impl Document {
     }
 }
 
-pub(super) async fn run<DB: Backend>(
-    database: &Database<DB>,
-    handler: &str,
-    status: Status,
-    yes: bool,
-) -> Result<Report, Failure> {
+/// Returns the calls that the options select, and how they are to be settled. Clap has required a handler, and either a status or an
+/// effect with a period.
+async fn selection<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> Result<(Filter, Settlement), Failure> {
+    let handler = args.consumer.as_deref().unwrap_or_default();
+    let filter = Filter::all().consumer(handler);
+    let (Some(effect), Some(since), Some(until)) = (&args.effect, args.since, args.until) else {
+        let status = args.status.map_or(Status::Unanswered, Status::from);
+        return Ok((filter.status(status), Settlement::NotDone));
+    };
+
+    // A running handler could use a result at the moment in which it is undone.
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    if !replicas.is_paused_everywhere(handler) {
+        let handler = text::shown(handler);
+        let what = format!("`{handler}` is not paused on all its sources; nothing was changed");
+        return Err(Failure::new(Code::No, what).remedy(format!("run `idem pause --handler {handler}` first")));
+    }
+    let clock = TableAccess::open((), database, RIGHTS).await?;
+    let filter = filter.effect(effect).started(clock.time(since)..clock.time(until));
+    Ok((filter.status(Status::Stranded), Settlement::Undone))
+}
+
+pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> Result<Report, Failure> {
     let actions = actions(database);
     let explain = explain(database.explain(RIGHTS), &[]);
-    let filter = Filter::all().consumer(handler).status(status);
+    let (filter, settlement) = selection(database, args).await?;
     let entries = Ledger::new(&database.pool).list(&filter, MOST).await;
     let entries = entries.map_err(database.explain(RIGHTS))?;
     let mut document = Document {
+        dry_run: args.dry_run,
         has_more: entries.len() == MOST as usize,
         ..Document::default()
     };
@@ -72,19 +93,33 @@ pub(super) async fn run<DB: Backend>(
     let mut plans = Vec::new();
     for entry in entries {
         let plan = actions.plan_settlement(entry.key).await.map_err(&explain)?;
-        match plan.check(&Settlement::NotDone) {
+        match plan.check(&settlement) {
             Ok(()) => plans.push(plan),
             Err(objection) => document.skip(entry.key, &objection),
         }
     }
     if plans.is_empty() {
-        let text = format!("no call was settled{}", document.notes());
+        let mut text = format!("no call was settled{}", document.notes());
+        if settlement == Settlement::Undone {
+            text += &action::note(
+                "a processed message's effect can only be undone once `idem rerun` has queued that message",
+            );
+        }
         return Ok(Report::new(text, &document)?.yes_if(false));
     }
 
-    let preface = describe(&plans);
-    if !yes {
-        let question = format!("Settle {} as not done in {}?", count(plans.len()), database.target);
+    let preface = describe(&plans, &settlement);
+    if args.dry_run {
+        document.settled = plans.iter().map(|plan| plan.entry.key.to_string()).collect();
+        let text = format!(
+            "{preface}{}\n{} would be settled as {settlement}; nothing was changed (--dry-run)",
+            document.notes(),
+            count(plans.len())
+        );
+        return Report::new(text, &document);
+    }
+    if !args.yes {
+        let question = format!("Settle {} as {settlement} in {}?", count(plans.len()), database.target);
         confirm(
             "settle asks for confirmation",
             &(preface.clone() + &document.notes()),
@@ -96,7 +131,7 @@ pub(super) async fn run<DB: Backend>(
     // Each call is settled only if it is still as it was shown.
     let mut unrecorded = String::new();
     for plan in &plans {
-        match actions.apply_settlement(plan, &Settlement::NotDone).await {
+        match actions.apply_settlement(plan, &settlement).await {
             Ok(applied) => {
                 document.settled.push(plan.entry.key.to_string());
                 document.recorded = applied.is_recorded;
@@ -107,26 +142,45 @@ pub(super) async fn run<DB: Backend>(
         }
     }
     let mut text = format!(
-        "settled {} as not done{}{unrecorded}",
+        "settled {} as {settlement}{}{unrecorded}",
         count(document.settled.len()),
         document.notes()
     );
-    if yes {
+    if args.yes {
         text = format!("{preface}\n{text}");
     }
     Ok(Report::new(text, &document)?.yes_if(document.skipped.is_empty()))
 }
 
 /// Lists the calls, and says what settling them means.
-fn describe(plans: &[SettlementPlan]) -> String {
-    let mut table = text::Table::new(&["key", "message", "last error"].map(|name| (name, Align::Left)));
+fn describe(plans: &[SettlementPlan], settlement: &Settlement) -> String {
+    let is_undone = *settlement == Settlement::Undone;
+    let last = if is_undone { "result" } else { "last error" };
+    let mut table = text::Table::new(&["key", "message", last].map(|name| (name, Align::Left)));
     for SettlementPlan { entry, .. } in plans {
-        let error = entry.error.as_deref().unwrap_or_default();
-        table.row([&entry.key.to_string(), &entry.message, error].map(text::shown));
+        let last = if is_undone { &entry.result } else { &entry.error };
+        table.row(
+            [
+                &entry.key.to_string(),
+                &entry.message,
+                last.as_deref().unwrap_or_default(),
+            ]
+            .map(text::shown),
+        );
     }
-    let consequence = "Each message's next delivery builds its request afresh, and calls the provider with a new key. Dead \
-        letters are marked for replay.";
-    let warning = "A call that timed out has often gone through. If one has, its effect happens twice.";
+    let [consequence, warning] = if is_undone {
+        [
+            "Each of these effects is called again when its message runs, with a fresh request and a new key. The handler's other \
+             effects keep their results.",
+            "This undoes nothing at the provider. Cancel these calls there, or their effects happen twice.",
+        ]
+    } else {
+        [
+            "Each message's next delivery builds its request afresh, and calls the provider with a new key. Dead letters are marked \
+             for replay.",
+            "A call that timed out has often gone through. If one has, its effect happens twice.",
+        ]
+    };
     format!(
         "{table}{}",
         action::sentences(&[consequence.to_owned()], &[warning.to_owned()])
