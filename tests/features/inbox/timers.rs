@@ -144,6 +144,36 @@ async fn p19_a_timer_waits_for_a_message_that_misses_a_row_and_lets_the_message_
 }
 
 #[tokio::test]
+async fn p19_timers_that_have_let_messages_pass_take_their_place_again_once_the_missing_row_is_written() {
+    let world = World::new().await;
+    let needs_order = Fault::Needs("SELECT 1 FROM applied WHERE name = 'book k/order'");
+    world.script.fail("pay", needs_order);
+    world.script.fail("book k/1", Fault::Hang);
+    world.send("pay", ["k/paid"]).await;
+    world.set_timer("k/first", SystemTime::now()).await;
+    world.set_timer("k/second", SystemTime::now()).await;
+    let running = Running::start(world.with_payments());
+    world.until_held_up("k/second", "payments").await;
+
+    // The key has a backlog when the payment succeeds.
+    world.send("book", ["k/order", "k/1", "k/2", "k/3"]).await;
+    world.until_called("book k/1", 1).await;
+    world
+        .execute("UPDATE idem_inbox SET due_at = 0 WHERE handler = 'payments' AND owner = 0")
+        .await;
+    until("the timers to take their place", async || {
+        let passed = sqlx::query("SELECT 1 FROM idem_inbox WHERE is_fresh = 2").fetch_all(&world.pool);
+        passed.await.unwrap().is_empty()
+    })
+    .await;
+
+    world.script.fix();
+    world.finish([running]).await;
+    let expected = ["book k/1", "end k/first", "end k/second", "book k/2", "book k/3"];
+    assert_eq!(world.applied("").await[2..], expected);
+}
+
+#[tokio::test]
 async fn p19_a_delayed_event_from_the_outbox_also_waits_for_a_message_that_misses_a_row() {
     let world = World::new().await;
     world.script.fail("pay", Fault::Needs("SELECT 1 FROM applied"));

@@ -47,7 +47,9 @@ impl Sleepers {
     pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<(i64, i64)>, Error> {
         let wake = |ids: String| {
             let rows = format!("{ids} AND (due_at IS NULL OR ({IS_UNTAKEN} AND lane IS NOT NULL))");
-            let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &rows);
+            // A timer that has let later messages pass takes its place again.
+            let assignments = "due_at = waits_from, is_fresh = CASE WHEN is_fresh = 2 THEN 1 ELSE is_fresh END";
+            let update = (DB::INBOX.update_unlocked)(assignments, &rows);
             format!("{update}; SELECT id, due_at FROM idem_inbox WHERE {ids} ORDER BY id")
         };
         let statements: Vec<String> = id_lists::<DB>(self.found.keys().copied()).map(wake).collect();
