@@ -43,6 +43,8 @@ pub struct InboxSql {
     pub(crate) delete_unlocked: fn(rows: &str) -> String,
     /// Deletes the rows, and waits for their locks. It locks no other row, and no gap.
     pub(crate) delete: fn(rows: &str) -> String,
+    /// Whether a locking read in the user's transaction also locks the gaps of the index that it searches.
+    pub(crate) locks_gaps: bool,
     /// A query that returns a number identifying the server's oldest snapshot, but only if the table has many dead
     /// rows. `None` if an ordinary user cannot find that out.
     pub(crate) oldest_snapshot: Option<&'static str>,

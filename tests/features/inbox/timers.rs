@@ -143,6 +143,8 @@ async fn p19_a_timer_waits_for_a_message_that_misses_a_row_and_lets_the_message_
     assert_eq!(world.applied("").await, expected);
 }
 
+/// On SQLite, the handler that hangs would be the only writer.
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p19_timers_that_have_let_messages_pass_take_their_place_again_once_the_missing_row_is_written() {
     let world = World::new().await;
@@ -171,6 +173,39 @@ async fn p19_timers_that_have_let_messages_pass_take_their_place_again_once_the_
     world.finish([running]).await;
     let expected = ["book k/1", "end k/first", "end k/second", "book k/2", "book k/3"];
     assert_eq!(world.applied("").await[2..], expected);
+}
+
+/// On SQLite, the open transaction would be the only writer.
+#[super::only_on(postgres, mysql)]
+#[tokio::test]
+async fn p22_changing_a_timer_that_became_due_during_the_transaction_holds_up_no_other_message() {
+    for is_cancelled in [true, false] {
+        let world = World::new().await;
+        world.script.fail("book order-5/unfinished", Fault::Later);
+        world.send("book", ["order-5/unfinished"]).await;
+        world.set_timer("order-4/timer", tomorrow()).await;
+        world.set_timer("order-5/timer", tomorrow()).await;
+        let running = Running::start(world.service(world.three_handlers()));
+
+        // This read fixes the snapshot on MySQL.
+        let mut tx = idem::begin(&world.pool).await.unwrap();
+        sqlx::query("SELECT 1 FROM applied").fetch_all(&mut *tx).await.unwrap();
+        world.move_timer("order-5/timer", SystemTime::now()).await;
+        world.until_held_up("order-5/timer", "books").await;
+        let is_in_time = if is_cancelled {
+            world.inbox.cancel(&mut tx, "order-5/timer").await
+        } else {
+            world.inbox.reschedule(&mut tx, "order-5/timer", tomorrow()).await
+        };
+        assert!(is_in_time.unwrap());
+
+        // Its neighbour in the index of ids joins its key meanwhile.
+        world.move_timer("order-4/timer", SystemTime::now()).await;
+        world.until_applied("end order-4/timer", 1).await;
+        tx.commit().await.unwrap();
+        running.stop().await;
+        assert_eq!(world.entries().await.len(), if is_cancelled { 1 } else { 2 });
+    }
 }
 
 #[tokio::test]

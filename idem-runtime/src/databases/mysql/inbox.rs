@@ -35,6 +35,7 @@ impl InboxQueries for sqlx::MySql {
         delete: |rows| {
             format!("{ALLOW} DELETE i FROM idem_inbox AS i FORCE INDEX (PRIMARY) WHERE {rows} AND i.size >= 0")
         },
+        locks_gaps: true,
         oldest_snapshot: None,
         // A payload must fit into one packet, and into a `mediumblob` column, which holds 16,777,215 bytes.
         largest_value: Some("SELECT CAST(LEAST(@@max_allowed_packet, 16777215) AS SIGNED) LIMIT 1"),

@@ -33,6 +33,7 @@ impl InboxQueries for sqlx::Postgres {
         update_unlocked: |assignments, rows| change_unlocked(&format!("UPDATE idem_inbox SET {assignments}"), rows),
         delete_unlocked: |rows| change_unlocked("DELETE FROM idem_inbox", rows),
         delete: |rows| format!("DELETE FROM idem_inbox WHERE {rows}"),
+        locks_gaps: false,
         oldest_snapshot: Some(OLDEST_SNAPSHOT),
         largest_value: None,
     };

@@ -17,6 +17,7 @@ impl InboxQueries for sqlx::Sqlite {
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
         delete_unlocked: delete,
         delete,
+        locks_gaps: false,
         oldest_snapshot: None,
         largest_value: None,
     };
