@@ -21,6 +21,7 @@ pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Servic
         .on("reminder.due", handlers::remind)
         .on("night", handlers::report)
         .schedule("night", "0 3 * * *")
+        .keep_finished(std::time::Duration::from_hours(7 * 24))
         .admin(&config.admin);
     if config.role == Role::Worker {
         return Ok(service);

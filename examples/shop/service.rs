@@ -71,5 +71,6 @@ pub(crate) fn shop(pool: &Pool<Db>, orders: Consumer) -> Service<Db, Payments> {
     Service::new(pool, "shop-example")
         .state(Payments::default())
         .consume(orders)
+        .keep_finished(std::time::Duration::from_hours(7 * 24))
         .admin(crate::setting("ADMIN", "127.0.0.1:9090"))
 }
