@@ -4,6 +4,8 @@ pub(crate) mod clock;
 pub(crate) mod handlers;
 pub(crate) mod work;
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, bail};
 use idem_consume::service::Router;
 use idem_consume::{Consumer, Service};
@@ -20,6 +22,9 @@ pub(crate) const RESERVE: u32 = 2;
 
 /// Routes all of a consumer's messages to one handler.
 pub(crate) type Routes = fn(Consumer) -> Router<Postgres, ()>;
+
+/// Changes a service's settings.
+pub(crate) type Settings = fn(Service<Postgres>) -> Service<Postgres>;
 
 /// Opens all connections of a new pool, so that no turn has to.
 pub(crate) async fn connect(scratch: &Scratch, setup: Setup) -> Result<PgPool> {
@@ -39,11 +44,16 @@ pub(crate) async fn serve<DB: idem::Backend, T>(
     serve_with(pool, router, Service::relay_elsewhere, measure).await
 }
 
-/// Like [`serve`], where `relay` says what the service does about events.
+/// The settings of [`serve`], for a service that keeps its finished messages.
+pub(crate) fn keeping<DB: idem::Backend>(service: Service<DB>) -> Service<DB> {
+    service.relay_elsewhere().keep_finished(Duration::from_hours(24))
+}
+
+/// Like [`serve`], with other settings, which have to say what the service does about events.
 pub(crate) async fn serve_with<DB: idem::Backend, T>(
     pool: &sqlx::Pool<DB>,
     router: Router<DB, ()>,
-    relay: impl FnOnce(Service<DB>) -> Service<DB>,
+    settings: impl FnOnce(Service<DB>) -> Service<DB>,
     measure: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let mut measured = None;
@@ -55,7 +65,7 @@ pub(crate) async fn serve_with<DB: idem::Backend, T>(
         .waive("shared-consumer")
         .consume(router);
     let stop = async { measured = Some(measure.await) };
-    Box::pin(relay(service).pruner(None).run_until(stop)).await?;
+    Box::pin(settings(service).pruner(None).run_until(stop)).await?;
     measured.context("the service has ended early")?
 }
 

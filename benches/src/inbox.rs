@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use idem::Event;
-use idem_consume::Inbox;
+use idem_consume::{Inbox, Service};
 use sqlx::{PgPool, Postgres};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -17,7 +17,8 @@ use self::pg_boss::PgBoss;
 use crate::database::{Pool, Scratch, Setup};
 use crate::draining::work::{self, ACCOUNTS, Audit, Payment, Work, create_tables, execute};
 use crate::draining::{
-    CONNECTIONS, Line, RESERVE, Routes, clock, compare, connect, handlers, is_chosen, scaled, serve,
+    CONNECTIONS, Line, RESERVE, Routes, Settings, clock, compare, connect, handlers, is_chosen, keeping, scaled, serve,
+    serve_with,
 };
 use crate::report::spread;
 
@@ -29,6 +30,11 @@ const CONTENDERS: &[(&str, u32, Way)] = &[
         "plain",
         4000,
         Way::Service(|consumer| consumer.on("#", handlers::credit)),
+    ),
+    (
+        "keeping",
+        4000,
+        Way::Keeping(|consumer| consumer.on("#", handlers::credit)),
     ),
     (
         "beside-idle",
@@ -68,6 +74,8 @@ const FAIRNESS: &str = "fairness";
 enum Way {
     ByHand,
     Service(Routes),
+    /// A service that keeps its finished messages.
+    Keeping(Routes),
     /// A service whose messages have this many keys.
     InOrder(i64, Routes),
     PgBoss,
@@ -118,7 +126,9 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
     for &(word, messages, way) in CONTENDERS {
         let connections = match way {
             Way::ByHand => CONNECTIONS,
-            Way::Service(_) | Way::InOrder(..) if is_chosen(word, words(), chosen) => CONNECTIONS + RESERVE,
+            Way::Service(_) | Way::Keeping(_) | Way::InOrder(..) if is_chosen(word, words(), chosen) => {
+                CONNECTIONS + RESERVE
+            }
             // The peer has a pool of its own.
             Way::PgBoss if peer.is_some() => 1,
             _ => continue,
@@ -151,8 +161,11 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
         clock::reset(messages);
         let seconds = match *way {
             Way::ByHand => job_loop(admin, pool, &accounts).await?,
-            Way::Service(routes) => service(admin, pool, routes, &accounts, None).await?,
-            Way::InOrder(keys, routes) => service(admin, pool, routes, &accounts, Some(keys)).await?,
+            Way::Service(routes) => service(admin, pool, routes, Service::relay_elsewhere, &accounts, None).await?,
+            Way::Keeping(routes) => service(admin, pool, routes, keeping, &accounts, None).await?,
+            Way::InOrder(keys, routes) => {
+                service(admin, pool, routes, Service::relay_elsewhere, &accounts, Some(keys)).await?
+            }
             Way::PgBoss => peer.as_mut().context("pg-boss is not running")?.drain(&accounts)?,
         };
         audit.check(Work::Update, &payments).await?;
@@ -173,10 +186,17 @@ fn payments(messages: u32) -> Vec<Payment> {
 }
 
 /// Times a service on a new queue.
-async fn service(admin: &PgPool, pool: &PgPool, routes: Routes, accounts: &[i32], keys: Option<i64>) -> Result<f64> {
+async fn service(
+    admin: &PgPool,
+    pool: &PgPool,
+    routes: Routes,
+    settings: Settings,
+    accounts: &[i32],
+    keys: Option<i64>,
+) -> Result<f64> {
     let queue = backlog::fill(admin, accounts, keys).await?;
     let committed = clock::until_committed(admin, u32::try_from(accounts.len())?);
-    serve(pool, routes(Inbox::new(pool, queue).consumer()), committed).await
+    serve_with(pool, routes(Inbox::new(pool, queue).consumer()), settings, committed).await
 }
 
 async fn job_loop(admin: &PgPool, pool: &PgPool, accounts: &[i32]) -> Result<f64> {

@@ -12,7 +12,7 @@ use self::nats::Nats;
 use self::rows::{Contender, Keys, ROWS, Row};
 use crate::database::{Pool, Scratch, Setup};
 use crate::draining::work::{ACCOUNTS, Audit, Payment, Work, create_tables};
-use crate::draining::{CONNECTIONS, Line, RESERVE, clock, compare, connect, is_chosen, scaled, serve};
+use crate::draining::{CONNECTIONS, Line, RESERVE, clock, compare, connect, is_chosen, scaled, serve_with};
 
 const ZIPF_KEYS: u16 = 10_000;
 
@@ -113,7 +113,7 @@ impl Entrant {
                 Order::Any
             };
             let consumer = Consumer::new("bench", backlog.broker(), Id::Producer).order(order);
-            serve(&self.pool, routes(consumer), committed).await?
+            serve_with(&self.pool, routes(consumer), self.contender.settings, committed).await?
         } else {
             let drained = by_hand::drain(&self.pool, &backlog, work, is_ordered);
             tokio::try_join!(committed, drained)?.0

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use idem_consume::Service;
+
 use crate::draining::work::Work;
-use crate::draining::{Routes, handlers};
+use crate::draining::{Routes, Settings, handlers, keeping};
 
 /// Except over the link of 10 ms, a backlog is as long as its contender needs for a turn of one or two seconds.
 pub(super) const ROWS: &[Row] = &[
@@ -13,6 +15,7 @@ pub(super) const ROWS: &[Row] = &[
         contenders: &[
             by_hand(3000),
             service("plain", 3000, |consumer| consumer.on("#", handlers::credit)),
+            service("keeping", 3000, |consumer| consumer.on("#", handlers::credit)).with(keeping),
             service("coalesce", 7000, |consumer| {
                 consumer.on("#", handlers::credit_in_groups)
             }),
@@ -28,6 +31,7 @@ pub(super) const ROWS: &[Row] = &[
         contenders: &[
             by_hand(2400),
             service("plain", 2400, |consumer| consumer.on("#", handlers::book)),
+            service("keeping", 2400, |consumer| consumer.on("#", handlers::book)).with(keeping),
             service("coalesce", 6000, |consumer| consumer.on("#", handlers::book_by_key)),
         ],
         ..UPDATE
@@ -154,6 +158,7 @@ pub(super) struct Contender {
     pub(super) routes: Option<Routes>,
     /// Typical work runs in order for each key, unless this is set. Other work has no order.
     pub(super) waives_order: bool,
+    pub(super) settings: Settings,
 }
 
 const fn by_hand(messages: u32) -> Contender {
@@ -162,6 +167,7 @@ const fn by_hand(messages: u32) -> Contender {
         messages,
         routes: None,
         waives_order: false,
+        settings: Service::relay_elsewhere,
     }
 }
 
@@ -174,6 +180,11 @@ const fn service(word: &'static str, messages: u32, routes: Routes) -> Contender
 }
 
 impl Contender {
+    const fn with(mut self, settings: Settings) -> Self {
+        self.settings = settings;
+        self
+    }
+
     const fn without_order(mut self) -> Self {
         self.waives_order = true;
         self
