@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline'
 
 const [prefix, schema] = process.argv.slice(2)
 const require = createRequire(resolve(prefix, 'package.json'))
-const PgBoss = require('pg-boss')
+const { PgBoss } = require('pg-boss')
 const { Pool } = require('pg')
 
 const QUEUE = 'credits'
@@ -35,7 +35,7 @@ async function work (client, times) {
   const db = { executeSql: (text, values) => client.query(text, values) }
   for (;;) {
     await client.query('BEGIN')
-    const jobs = await boss.fetch(QUEUE, { batchSize: BATCH, priority: false, db })
+    const jobs = await boss.fetch(QUEUE, { batchSize: BATCH, db })
     if (jobs.length === 0) {
       return client.query('ROLLBACK')
     }
@@ -51,7 +51,7 @@ async function work (client, times) {
 
 console.log('ready')
 for await (const line of createInterface({ input: process.stdin })) {
-  await boss.insert(JSON.parse(line).map((account, number) => ({ name: QUEUE, data: { number, account } })))
+  await boss.insert(QUEUE, JSON.parse(line).map((account, number) => ({ data: { number, account } })))
   await clients[0].query(`VACUUM ANALYZE ${OWN}.job`)
   const times = {}
   await Promise.all(clients.map(client => work(client, times)))

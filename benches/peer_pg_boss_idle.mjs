@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 
 const [prefix, seconds] = process.argv.slice(2)
 const require = createRequire(resolve(prefix, 'package.json'))
-const PgBoss = require('pg-boss')
+const { PgBoss } = require('pg-boss')
 
 // The server's `ReadyForQuery` outside a transaction, which ends the answer to each transaction.
 const FINISHED = Buffer.from('Z\0\0\0\x05I', 'latin1')

@@ -49,14 +49,12 @@ jobs:
           restore-keys: ${{ matrix.command }}-
       - run: .ci/${{ matrix.command }}
 
-  minimum-rust:
-    runs-on: ${{ matrix.os }}
+  macos:
+    runs-on: macos-latest
     timeout-minutes: 45
-    strategy:
-      matrix:
-        os: [ubuntu-latest, macos-latest]
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: .ci/minimum-rust
+      - run: rustup toolchain install
+      - run: cargo test --locked

@@ -50,11 +50,10 @@ fn package<'p>(packages: &'p [Value], name: &str) -> &'p Value {
 }
 
 #[test]
-fn the_minimum_rust_version_equals_sqlxs() {
+fn the_minimum_rust_version_is_the_one_that_is_tested() {
     let packages = packages();
-    let sqlx = &package(&packages, "sqlx")["rust_version"];
+    let minimum = package(&packages, "idem-sqlx")["rust_version"].as_str().unwrap();
     for ours in [
-        "idem-sqlx",
         "idem-duration",
         "idem-macros",
         "idem-runtime",
@@ -66,10 +65,10 @@ fn the_minimum_rust_version_equals_sqlxs() {
         "idem-console",
         "idem-cli",
     ] {
-        assert_eq!(&package(&packages, ours)["rust_version"], sqlx, "{ours}");
+        assert_eq!(package(&packages, ours)["rust_version"], minimum, "{ours}");
     }
-    let minor = sqlx.as_str().unwrap().trim_end_matches(".0");
-    assert!(read("README.md").contains(&format!("MSRV: {minor}, the same as sqlx.")));
+    assert!(read("rust-toolchain.toml").contains(&format!("channel = \"{minimum}.")));
+    assert!(read("README.md").contains(&format!("MSRV: {minimum}.")));
 }
 
 #[test]
