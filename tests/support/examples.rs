@@ -22,14 +22,13 @@ pub fn build(example: &str) -> PathBuf {
 /// Runs `cargo build` in the root of the repository. Returns the directory of the programs.
 #[must_use]
 pub fn cargo_build(arguments: &[&str]) -> PathBuf {
-    // A test is <target>/<profile>/deps/<name>.
-    let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().nth(3).unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let target = root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
     let mut cargo = Command::new(env!("CARGO"));
     let output = outside_cargo(&mut cargo)
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap())
+        .current_dir(root)
         .args(["build", "--locked", "--target-dir"])
-        .arg(target)
+        .arg(&target)
         .args(arguments)
         .output()
         .unwrap();

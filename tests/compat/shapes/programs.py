@@ -51,8 +51,9 @@ def build(library: Path) -> list[str]:
     (package / "lib.rs").touch()
     shutil.copy(ROOT / "Cargo.lock", package)
     command = ["cargo", "build", "--quiet", f"--target-dir={BUILD}", "--message-format=json-render-diagnostics"]
-    options = [f"-Ldependency={BUILD}/debug/deps"]
+    options: list[str] = []
     for message in map(json.loads, subprocess.check_output(command, cwd=package).splitlines()):
+        options += {f"-Ldependency={Path(file).parent}" for file in message.get("filenames", [])}
         name = message.get("target", {}).get("name")
         if name in ("futures_executor", "idem", "sqlx", "tokio", "tracing"):
             options.append(f"--extern={name}={message['filenames'][0]}")
