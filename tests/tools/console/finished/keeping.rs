@@ -96,7 +96,7 @@ async fn p12_the_pruner_removes_each_message_after_the_time_for_which_it_was_kep
     let shop = Shop::new().await;
     let brief = shop.service().keep_finished(Duration::ZERO);
     shop.run(brief, async || {
-        shop.finish("paid", ["1/paid", "2/paid"], "Elm St").await
+        shop.finish("paid", ["1/paid", "2/paid"], "Elm St").await;
     })
     .await;
     shop.run(shop.service(), async || shop.finish("paid", ["3/paid"], "Elm St").await)

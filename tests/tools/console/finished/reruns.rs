@@ -11,7 +11,7 @@ use idem_tests::consuming::until;
 use serde_json::json;
 
 use super::Db;
-use super::shop::{PROVIDER, Release, Shop, book, has, note};
+use super::shop::{PROVIDER, Release, Shop, book, has, note, ship};
 
 #[tokio::test]
 async fn p13_a_rerun_repeats_a_periods_messages_for_one_handler_once_and_in_order() {
@@ -108,7 +108,7 @@ async fn p13_a_rerun_that_is_cut_off_or_races_with_another_queues_each_message_o
     let shop = Shop::new().await;
     let ids = (0..900).map(|number| format!("paid-{number}"));
     shop.run(shop.keeping().on("paid", book), async || {
-        shop.finish("paid", ids, "").await
+        shop.finish("paid", ids, "").await;
     })
     .await;
     shop.now().await;
@@ -231,7 +231,7 @@ async fn charge_cheaply(
     note(tx, format!("cheap {id} {charge}")).await
 }
 
-#[idempotent(key = "name", version = "name.len() as i64", consumer = "views")]
+#[idempotent(key = "name", version = "i64::try_from(name.len()).unwrap()", consumer = "views")]
 async fn view(tx: &mut Tx<Db>, Json(name): Json<String>) -> anyhow::Result<()> {
     note(tx, format!("view {name}")).await
 }
