@@ -114,7 +114,7 @@ pub(crate) async fn compare(
             format!("{median:.2} ({low:.2} to {high:.2})")
         };
         let rate = spread(own.iter().copied())[1];
-        let to_rival = rival.map(ratio).unwrap_or_default();
+        let to_rival = rival.map_or_default(ratio);
         println!("| {name} | {messages} | {rate:.0} | {} | {to_rival} |", ratio(0));
     }
     Ok(())

@@ -87,7 +87,7 @@ async fn main() -> Result<()> {
     let mut suites: Vec<(&str, Vec<String>)> = Vec::new();
     let mut kinds = Vec::new();
     for word in std::env::args().skip(1) {
-        let parts = suites.last().map(|(suite, _)| parts(suite)).unwrap_or_default();
+        let parts = suites.last().map_or_default(|(suite, _)| parts(suite));
         if parts.contains(&word.as_str())
             && let Some((_, chosen)) = suites.last_mut()
         {

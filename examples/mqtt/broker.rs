@@ -90,7 +90,7 @@ async fn drive(
     mut events: EventLoop,
     arrivals: &mpsc::UnboundedSender<Publish>,
     answer: &watch::Sender<Result<(), String>>,
-) -> Result<std::convert::Infallible, BoxError> {
+) -> Result<!, BoxError> {
     loop {
         match events.poll().await? {
             // Waiting here would stop the pings. It is up to the server to send no more than the prefetch.

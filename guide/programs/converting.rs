@@ -56,7 +56,7 @@ mod before {
     }
 }
 
-#[allow(clippy::needless_borrow, reason = "the body stays as it was")]
+#[allow(clippy::needless_borrow, clippy::mut_mut, reason = "the body stays as it was")]
 #[idempotent(key = "(user, token)", consumer = "orders", pool = "pool", replay)]
 async fn place(pool: &PgPool, mut tx: &mut PgConnection, user: i64, token: &str) -> Result<Receipt, ShopError> {
     let order = insert_order(&mut tx, user).await?;

@@ -239,11 +239,7 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
         let mut freezes = false;
         while let Some(length) = frame(state.wire, started, &pending) {
             let message: Vec<u8> = pending.drain(..length).collect();
-            rewritten.extend(
-                rewrite
-                    .map(|rewrite| rewrite_query(&message, rewrite))
-                    .unwrap_or_default(),
-            );
+            rewritten.extend(rewrite.map_or_default(|rewrite| rewrite_query(&message, rewrite)));
             if started {
                 count(state, &message);
                 if let Some(recording) = &mut *state.recording.lock().unwrap() {

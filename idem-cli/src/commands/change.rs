@@ -36,7 +36,7 @@ impl Ending {
     }
 
     pub(super) fn outcome(&self) -> Outcome {
-        self.applied.as_ref().map(Outcome::from).unwrap_or_default()
+        self.applied.as_ref().map_or_default(Outcome::from)
     }
 
     /// The exit code is `Code::No` if nothing was selected, or a row was skipped.

@@ -285,10 +285,7 @@ fn states(claim: &Claim) -> Vec<String> {
     const FEW: usize = 8;
     let mut lines = Vec::new();
     for message in claim.unprocessed.iter().take(FEW) {
-        let version = message
-            .version
-            .map(|version| format!("version {version} "))
-            .unwrap_or_default();
+        let version = message.version.map_or_default(|version| format!("version {version} "));
         let state = message.state.name().replace("given_up", "dead-lettered");
         let attempts = text::count(message.attempts.into(), "attempt", "attempts");
         lines.push(format!("{version}{state} after {attempts}, not processed"));

@@ -61,7 +61,7 @@ async fn one<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, yes: bool) 
 
     // The library refuses to remove the claim of a message that has a dead letter. Prepare a hint for that case, with
     // the command that lists the dead letter.
-    let letters = found.claims.first().map(claim::list_letters).unwrap_or_default();
+    let letters = found.claims.first().map_or_default(claim::list_letters);
     let hint =
         format!("find the dead letter with `{letters}`, and then run `idem dead replay ID` or `idem dead drop ID`");
     let hints = [(ObjectionKind::Conflict, &*hint)];

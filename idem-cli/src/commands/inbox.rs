@@ -168,7 +168,7 @@ fn list(
         // Name the handler whose earlier message blocks this one's key, or else show the last error.
         let reason = match &entry.held_up_by {
             Some(holder) => format!("held up by `{}`", text::shown(holder)),
-            None => entry.error.as_deref().map(text::shown).unwrap_or_default(),
+            None => entry.error.as_deref().map_or_default(text::shown),
         };
         table.row([
             entry.position.to_string(),
@@ -177,7 +177,7 @@ fn list(
             handler(entry.handler.as_deref()),
             state(entry.state, obstacle),
             entry.attempt.to_string(),
-            due.as_deref().map(text::time).unwrap_or_default(),
+            due.as_deref().map_or_default(text::time),
             reason,
         ]);
         let mut message = json!({

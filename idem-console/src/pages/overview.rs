@@ -48,7 +48,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
     // Get the state of this process's own loops (consumers, relay and so on) from memory. List them only if one is
     // paused, or is missing from the status rows in the database, which the page shows anyway.
-    let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
+    let loops = app.loops.as_ref().map_or_default(|loops| loops.loops());
     let is_reported = |state: &Loop| {
         let processes = statuses.iter().flat_map(|replicas| replicas.live());
         let mut parts = processes.flat_map(|process| &process.report.parts);

@@ -55,7 +55,7 @@ impl Budget {
         // Let the estimate of the largest size decay, so that one large message is eventually forgotten. It halves
         // within about 700 smaller messages.
         let decayed = |largest: usize| Some(bytes.max(largest - largest / 1024).max(1));
-        self.0.largest.fetch_update(Relaxed, Relaxed, decayed).ok();
+        self.0.largest.try_update(Relaxed, Relaxed, decayed).ok();
 
         // Return `false` to skip the notification: waiters only care when room is freed.
         self.0.used.send_if_modified(|used| {
@@ -107,14 +107,14 @@ impl Budget {
     /// server would otherwise fail forever.
     pub(crate) fn shrink_fetches(&self) {
         let shrunk = |share: usize| Some((share / 4).max(1));
-        self.0.fetch_share.fetch_update(Relaxed, Relaxed, shrunk).ok();
+        self.0.fetch_share.try_update(Relaxed, Relaxed, shrunk).ok();
     }
 
     /// Increases the size of fetches by a sixteenth, after a success. The growth is slow, so that many fetches succeed
     /// before one is too large again.
     pub(crate) fn grow_fetches(&self) {
         let grown = |share: usize| Some((share + share.div_ceil(16)).min(WHOLE));
-        self.0.fetch_share.fetch_update(Relaxed, Relaxed, grown).ok();
+        self.0.fetch_share.try_update(Relaxed, Relaxed, grown).ok();
     }
 
     /// Scales a fetch's full size, in bytes or messages, down to the current share.

@@ -210,7 +210,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             loop {
                 // A start within a shared rate cannot be saved up, or several calls would begin together after the wait.
                 let pass = self.shared.entrance.enter(entrance, entry).await;
-                let pass = Some(pass).filter(|_| !has_shared_rate || is_known());
+                let pass = (!has_shared_rate || is_known()).then_some(pass);
                 self.until_known(Need::Unpaused).await;
                 if let Some(pass) = pass {
                     return pass;
@@ -272,7 +272,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         // A busy handler's call takes up the prefetch, while another handler's message could start.
         let holds_up_prefetch = || {
-            decide::makes_way(waited, workload.map(Workload::pressure).unwrap_or_default())
+            decide::makes_way(waited, workload.map_or_default(Workload::pressure))
                 && entrance.has_idle_place()
                 && !self.shared.entrance.holds_all()
         };

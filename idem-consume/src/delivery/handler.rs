@@ -111,9 +111,9 @@ impl Judgement {
         let error = result.as_ref().err().map(AsError::as_error);
         Self {
             verdict,
-            error: error.map(describe_failure).unwrap_or_default(),
+            error: error.map_or_default(describe_failure),
             open_error: error.map(open_text),
-            culprit: error.map(|error| received.culprit(error)).unwrap_or_default(),
+            culprit: error.map_or_default(|error| received.culprit(error)),
             given_up: match error.and_then(idem::Error::find) {
                 Some(idem::Error::GivenUp { is_discarded: true, .. }) => Some(GivenUp::Discarded),
                 Some(idem::Error::GivenUp { .. }) => Some(GivenUp::DeadLetter),

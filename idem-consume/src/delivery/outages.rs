@@ -195,7 +195,7 @@ impl Outages {
             // Do not treat `RowNotFound` as an outage, although the circuit breaker reports a run of such errors as
             // one. Pausing the handler would hold up the messages that write the missing rows.
             (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early | FailureKind::Snoozed, _) => {
-                history.end_outage(probe)
+                history.end_outage(probe);
             }
             (FailureKind::Outage, Culprit::Other) => history.note_outage(probe, failure.after, result),
             (FailureKind::Undecided, Culprit::Other) => {

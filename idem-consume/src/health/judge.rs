@@ -48,7 +48,7 @@ pub(super) fn judge_for_all(mut facts: Snapshot) -> Verdict {
     let open = judge(&facts);
     for (condition, open) in [(&mut verdict.stall, open.stall), (&mut verdict.wait, open.wait)] {
         if let Some(condition) = condition {
-            condition.set_open_reason(open.map(|open| open.reason).unwrap_or_default());
+            condition.set_open_reason(open.map_or_default(|open| open.reason));
         }
     }
     verdict
@@ -247,7 +247,7 @@ impl Snapshot {
     /// Continues a sentence about a handler with what keeps its calls from ending, if that is known.
     fn obstacle(&self, wait: &Wait) -> String {
         let obstacle = self.calls_of(wait).find_map(|call| call.obstacle.as_ref());
-        obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default()
+        obstacle.map_or_default(|obstacle| format!("; {obstacle}"))
     }
 
     fn is_long_ago(&self, time: Instant) -> bool {

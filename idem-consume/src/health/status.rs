@@ -1,7 +1,6 @@
 //! The health that a running consumer reports, and the state behind it.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -210,7 +209,7 @@ impl Status {
     }
 
     /// Marks the consumer as running, and updates its health metrics every second, until the future is dropped.
-    pub(crate) async fn watch(&self, stall_after: Duration, is_inbox: bool, each_second: impl Fn()) -> Infallible {
+    pub(crate) async fn watch(&self, stall_after: Duration, is_inbox: bool, each_second: impl Fn()) -> ! {
         struct RunningGuard<'a>(&'a Status);
         impl Drop for RunningGuard<'_> {
             fn drop(&mut self) {

@@ -96,7 +96,7 @@ impl RouteBy {
         let message = inner(outer, opened);
         let place = match self {
             Self::AnyName => {
-                let mut types = opened.map(|opened| opened.types.clone()).unwrap_or_default();
+                let mut types = opened.map_or_default(|opened| opened.types.clone());
                 // If the message was a CloudEvent in an envelope and has its own type, use only that type. Ignore the
                 // CloudEvents type headers of the outer broker message, which a producer may also have set.
                 let own = opened.and_then(|opened| exact_header(&opened.headers, "ce-type"));

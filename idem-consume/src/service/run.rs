@@ -218,7 +218,7 @@ impl<DB: Backend> Service<DB> {
             cause = stop => Ok(cause),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
             error = running.refusal() => Err(error),
-            never = log::health(&settings.monitor) => match never {},
+            never = log::health(&settings.monitor) => never,
         };
 
         settings.monitor.set_idle(Some("the service is stopping"));

@@ -138,7 +138,7 @@ impl Subject {
         let names = Names::collect(expression, scope);
         let worst = names.worst();
         let parameters = scope.list();
-        let name = worst.map(|(_, path)| text(&path.path)).unwrap_or_default();
+        let name = worst.map_or_default(|(_, path)| text(&path.path));
         let fault = match worst {
             Some((Misuse::Transaction, _)) => format!(
                 "{noun} is taken from the transaction, which is new in every delivery; take it from the message, {example}"

@@ -50,7 +50,7 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
 
     // Refuse each parameter that is a pool, because writes through it would bypass the transaction. Allow only the
     // parameters that the argument `pool` names as the transaction's source.
-    let sources = source.map(|names| names.all).unwrap_or_default();
+    let sources = source.map_or_default(|names| names.all);
     for input in &handler.item.sig.inputs {
         if let FnArg::Typed(PatType { pat, ty, .. }) = input
             && is_pool(ty)

@@ -1,7 +1,6 @@
 //! The statements on the outbox that differ between databases.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -108,7 +107,7 @@ pub struct Notifications<DB: Database> {
     pub(crate) notify_inbox: fn(payload: &str) -> String,
     /// Listens for notifications, and wakes the inboxes or the listeners of the `Event`. The duration is the timeout
     /// for the database's responses.
-    pub(crate) listen: for<'a> fn(&'a Pool<DB>, &'a Event, Duration) -> BoxFuture<'a, Infallible>,
+    pub(crate) listen: for<'a> fn(&'a Pool<DB>, &'a Event, Duration) -> BoxFuture<'a, !>,
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub struct EventId(Uuid);
 impl EventId {
     /// Derives the id of an event in a delivery. `number` counts the message's earlier events with the same name.
     pub(crate) fn for_message(tenant: Option<&Tenant>, identity: Identity<'_>, name: &str, number: usize) -> Self {
-        let version = identity.version.map(|version| version.to_string()).unwrap_or_default();
+        let version = identity.version.map_or_default(|version| version.to_string());
         let number = number.to_string();
         Self::derive(
             tenant,

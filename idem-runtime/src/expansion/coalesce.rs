@@ -284,6 +284,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
     ///
     /// Returns what the body needs, in the same form as after a claim of its own, and a `Turn` in which to leave the
     /// body's outcome.
+    #[allow(clippy::result_large_err, reason = "a box would allocate for each duplicate")]
     pub(super) async fn begin_turn(
         &mut self,
         mut trace: Trace,

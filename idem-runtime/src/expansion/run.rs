@@ -181,6 +181,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 
     /// Claims the message, and runs the fences: checks that what the effects decided before the transaction, such as a
     /// skip, still holds.
+    #[allow(clippy::result_large_err, reason = "a box would allocate for each duplicate")]
     async fn start<'l>(
         &'l mut self,
         taken: SourceAnswer<'c, 'c, DB>,
@@ -203,6 +204,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 
     /// Connects, begins a transaction and inserts the claim. With `coalesce`, it may instead join a transaction that
     /// several deliveries share, which does not count as a try in `number`.
+    #[allow(clippy::result_large_err, reason = "a box would allocate for each duplicate")]
     async fn claim<'l>(
         &'l mut self,
         taken: SourceAnswer<'c, 'c, DB>,
@@ -557,6 +559,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
 }
 
 /// Turns a duplicate into an error if its claim may be another handler's. A batch that has one is rolled back.
+#[allow(clippy::result_large_err, reason = "a box would allocate for each duplicate")]
 async fn refuse_duplicates<'l, DB: Backend>(
     call: &SharingCall,
     claimed: Result<Open<'l, DB>, EarlyExit>,

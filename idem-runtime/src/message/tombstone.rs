@@ -54,7 +54,7 @@ impl Tombstone {
 /// Writes the stored form. The SQL that claims a version searches for `!VERSION:`, so that prefix must not change.
 impl fmt::Display for Tombstone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let version = self.version.map(|version| version.to_string()).unwrap_or_default();
+        let version = self.version.map_or_default(|version| version.to_string());
         let state = if self.is_discarded { "discarded" } else { "given_up" };
         write!(f, "!{version}:{state}:{}:{}", self.attempts, self.first_at)
     }

@@ -3,7 +3,6 @@
 pub mod sql;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use futures_util::future::BoxFuture;
 
@@ -92,7 +91,7 @@ async fn migrate_guarded<DB: Backend>(mut guard: ConnectionGuard<'_, DB>) -> Res
     let route = guard.route.clone();
     // Wrap the result in `Ok`, so that the guard closes the connection only if the migration is cancelled, and not if
     // it fails. A cancelled migration could leave open the transaction that creates the day partitions.
-    let run = guard.run(|conn| async { Ok::<_, Infallible>(migrate_on::<DB>(conn, &route).await) });
+    let run = guard.run(|conn| async { Ok::<_, !>(migrate_on::<DB>(conn, &route).await) });
     let Ok(migrated) = run.await;
     if migrated.is_err() {
         guard.give_up(outer).await;

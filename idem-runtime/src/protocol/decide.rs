@@ -171,7 +171,7 @@ impl<DB: Backend> Claimer<'_, DB> {
             return Ok(Decision::Fresh);
         }
         let stored = self.read(&[ClaimKey { day: None, key }]).await?;
-        let tombstones = stored.first().map(tombstones).unwrap_or_default();
+        let tombstones = stored.first().map_or_default(tombstones);
         let stored = stored.first().and_then(|claim| claim.version);
         match stored {
             Some(stored) if stored == version.number => Ok(Decision::Duplicate(Earlier::default())),

@@ -134,6 +134,7 @@ impl<'c, DB: Backend> Driver<'c, DB> {
     ///
     /// `taken` is what the source provided: a connection attempt, or a cached answer. `held_as` says whether the body
     /// needs a `sqlx::Transaction` or only a connection.
+    #[allow(clippy::result_large_err, reason = "a box would allocate for each duplicate")]
     pub(crate) async fn start<'l>(
         &'l mut self,
         taken: SourceAnswer<'_, 'c, DB>,

@@ -86,7 +86,7 @@ impl Abandoned {
 
             // The statement of each abandoned connection began before the last of them was closed. If the server cannot
             // be asked, it is gone or full, so closing a connection does not add a session.
-            let age = self.closed.lock().last().map(Instant::elapsed).unwrap_or_default();
+            let age = self.closed.lock().last().map_or_default(Instant::elapsed);
             let stuck = timeout(SILENCE, Box::pin(count_stuck(pool, age))).await;
             let stuck = stuck.ok().flatten().unwrap_or_default();
             let mut closed = self.closed.lock();

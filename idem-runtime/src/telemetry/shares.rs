@@ -94,6 +94,7 @@ impl Share {
     }
 
     /// The gauge itself, for a value that adds up anyway because it is only incremented and decremented.
+    #[must_use]
     pub fn gauge(&self) -> &Gauge {
         &self.gauge
     }

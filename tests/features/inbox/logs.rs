@@ -204,5 +204,5 @@ async fn many_payloads_of_any_length_and_content_are_stored_unchanged() {
     let events = payloads.iter().map(|payload| Event::bytes("e", "b", payload.clone()));
     publish(idem::claim(&world.pool, "events", "m").await.unwrap(), events).await;
     let stored = world.column("SELECT payload FROM outbox ORDER BY position").await;
-    assert!(stored == payloads);
+    assert_eq!(stored, payloads);
 }

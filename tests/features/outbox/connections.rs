@@ -75,7 +75,7 @@ async fn p16_the_relay_retries_a_failed_read_with_a_smaller_batch() {
     network.with(|faults| faults.longest_answer = Some(100_000));
     let _relay = start(relay_at(&world, &network.url).await);
     world.empties().await;
-    assert!(world.broker.firsts("") == events);
+    assert_eq!(world.broker.firsts(""), events);
 }
 
 #[tokio::test]

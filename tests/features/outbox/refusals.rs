@@ -19,7 +19,7 @@ async fn p14_later_events_of_a_key_wait_while_the_broker_refuses_an_earlier_even
     world.broker.receives("a1").await;
     world.publish("a-last").await;
     world.empties().await;
-    assert!(world.broker.got("") == [events, vec!["a-last".to_owned()]].concat());
+    assert_eq!(world.broker.got(""), [events, vec!["a-last".to_owned()]].concat());
 }
 
 /// Other keys are not held up.

@@ -101,7 +101,7 @@ async fn p14_a_slow_key_with_a_long_backlog_does_not_block_other_keys() {
     world.broker.confirm_all();
     world.publish("a-last").await;
     world.empties().await;
-    assert!(world.broker.got("a") == [backlog, vec!["a-last".to_owned()]].concat());
+    assert_eq!(world.broker.got("a"), [backlog, vec!["a-last".to_owned()]].concat());
 }
 
 #[tokio::test]

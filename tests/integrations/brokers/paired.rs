@@ -42,7 +42,7 @@ async fn measure(mut world: World, is_by_hand: bool) -> (f64, f64) {
     let worker = Worker::start(&world.setup);
     world.until_counts(messages.len(), 0).await;
     let cost = worker.processor_time().as_secs_f64() * 1e6 / f64::from(count);
-    assert!(world.effects().await == ids(&messages));
+    assert_eq!(world.effects().await, ids(&messages));
     worker.until_said("done ", messages.len()).await;
     let starts = worker.starts();
     let millis = u32::try_from(starts[messages.len() - 1].millis - starts[0].millis).unwrap();

@@ -92,7 +92,7 @@ async fn doctor_reports_a_wrong_primary_key_as_an_error(db: Db) {
         .find(|finding| finding["check"] == "primary-key")
         .unwrap();
     assert_eq!(finding["severity"], "error");
-    assert!(!finding["remedy"].as_str().unwrap().is_empty());
+    assert_ne!(finding["remedy"].as_str().unwrap(), "");
 }
 
 async fn doctor_reports_claims_that_are_overdue_for_pruning(db: Db) {

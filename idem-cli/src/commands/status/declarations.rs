@@ -62,8 +62,8 @@ fn handlers_table(handlers: &[Summary]) -> text::Table {
     for handler in handlers {
         table.row([
             text::shown(&handler.consumer),
-            handler.owner.as_ref().map(owner_text).unwrap_or_default(),
-            handler.retain.map(|retain| retain.to_string()).unwrap_or_default(),
+            handler.owner.as_ref().map_or_default(owner_text),
+            handler.retain.map_or_default(|retain| retain.to_string()),
             terminal::clip(&text::shown(&handler.declarations.join("; ")), DECLARATION_WIDTH),
         ]);
     }

@@ -118,7 +118,7 @@ impl ReplicaSection {
                 text::shown(&consumer.address.consumer),
                 consumer.processes.to_string(),
                 consumer.backlog.map_or_else(|| "?".to_owned(), text::number),
-                consumer.oldest.map(age).unwrap_or_default(),
+                consumer.oldest.map_or_default(age),
                 text::number(consumer.succeeded),
                 text::number(consumer.failed),
                 handlers.join(", "),

@@ -18,7 +18,7 @@ pub(super) fn write(out: &mut String, schedules: &[Schedule]) -> fmt::Result {
         ("next tick", Align::Left),
         ("expression", Align::Left),
     ]);
-    let time = |at: Option<u64>| at.and_then(rfc3339).map(|at| text::time(&at)).unwrap_or_default();
+    let time = |at: Option<u64>| at.and_then(rfc3339).map_or_default(|at| text::time(&at));
     for Schedule {
         kind, cron, last, next, ..
     } in schedules

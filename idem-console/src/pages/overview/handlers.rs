@@ -70,7 +70,7 @@ fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Gro
     // `rates` only has the handlers that have finished a message. Add those that live processes run, and those that
     // have messages in the inbox or dead letters, so that a handler which never succeeded is listed too.
     let mut handlers: BTreeSet<&String> = rates.iter().map(|rate| &rate.consumer).collect();
-    let running = replicas.map(Replicas::handlers).unwrap_or_default();
+    let running = replicas.map_or_default(Replicas::handlers);
     handlers.extend(&running);
     handlers.extend(inbox.iter().filter_map(|group| group.handler.as_ref()));
     handlers.extend(

@@ -150,9 +150,7 @@ pub(crate) async fn switch_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> An
     // Find the loop in this process's status row. Only a single match identifies it for the other replicas.
     let reading = app.read_replicas().await;
     let replicas = reading.as_ref().and_then(|reading| reading.result.as_ref().ok());
-    let addresses = replicas
-        .map(|replicas| addresses_of(replicas, &name))
-        .unwrap_or_default();
+    let addresses = replicas.map_or_default(|replicas| addresses_of(replicas, &name));
     let verb = if is_paused { "paused" } else { "resumed" };
 
     // Switch the loop in memory if the change cannot be stored. Always do so when resuming, because an earlier pause

@@ -1,7 +1,6 @@
 //! Implements `Broker` for every `CustomBroker`. The adapter limits the number of unacknowledged messages, and ends the
 //! connection after an error.
 
-use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
@@ -125,7 +124,7 @@ async fn receive<S: Session>(
     session: &S,
     session_ref: &Arc<SessionRef<S>>,
     options: &SessionOptions,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let permits = Arc::new(Semaphore::new(options.prefetch(None).into()));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;

@@ -206,8 +206,8 @@ impl GroupMember {
         let receipt = Receipt { id, digest };
         Incoming {
             reservation: intake.options().budget.reserve(&[], &headers),
-            key: Some(key.map(|(_, key)| key.clone()).unwrap_or_default()),
-            payload: payload_index.map(|index| headers.remove(index).1).unwrap_or_default(),
+            key: Some(key.map_or_default(|(_, key)| key.clone())),
+            payload: payload_index.map_or_default(|index| headers.remove(index).1),
             headers,
             producer_id: None,
             origin: Origin {

@@ -132,7 +132,7 @@ fn incoming(
     let headers = attributes.iter().map(|(name, value)| (name.clone(), bytes(value)));
 
     // `idem-outbox` packs the headers that cannot have their own attribute into one JSON object. Unpack them.
-    let packed = attributes.get(PACKED).map(bytes).unwrap_or_default();
+    let packed = attributes.get(PACKED).map_or_default(bytes);
     let packed: HashMap<String, String> = serde_json::from_slice(&packed).unwrap_or_default();
     let headers = headers.chain(packed.into_iter().map(|(name, value)| (name, value.into())));
     let headers = headers.chain(group.clone().map(|group| (GROUP.to_owned(), group.into())));

@@ -124,7 +124,7 @@ impl Sender {
                 return Err("the body is a form; set the webhook's content type to `application/json`".to_owned());
             }
             Self::GitHub => {
-                let action = field("/action").map(|action| format!(".{action}")).unwrap_or_default();
+                let action = field("/action").map_or_default(|action| format!(".{action}"));
                 Verified::new(
                     named("x-github-delivery")?,
                     format!("{}{action}", named("x-github-event")?),

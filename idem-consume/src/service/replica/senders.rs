@@ -2,7 +2,6 @@
 //! the same one in the processes' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
@@ -21,9 +20,9 @@ const RECHECK: Duration = Duration::from_secs(30);
 impl<DB: Backend> Reporter<DB> {
     /// Looks for a mismatch now, and once more when this process's deploy must be over. In between and afterwards, it only looks
     /// while there is one, so that a sound service sends nothing for this.
-    pub(super) async fn watch_senders(&self) -> Infallible {
+    pub(super) async fn watch_senders(&self) -> ! {
         if !self.member.has_tables() || !self.has_half_of_a_sender() {
-            return pending().await;
+            pending::<()>().await;
         }
         let started = Instant::now();
         let mut shown = Vec::new();
@@ -38,7 +37,7 @@ impl<DB: Backend> Reporter<DB> {
             match DEPLOY.checked_sub(started.elapsed()) {
                 _ if has_mismatch => sleep(RECHECK).await,
                 Some(time_left) => sleep(time_left).await,
-                None => return pending().await,
+                None => pending().await,
             }
         }
     }

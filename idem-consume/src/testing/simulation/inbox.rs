@@ -103,7 +103,7 @@ impl Inbox {
         let row = |handler, wait: Wait| CopyRow {
             number,
             handler,
-            key: Some(parcel.lane_key().into_owned()).filter(|_| wait.holds_key),
+            key: wait.holds_key.then_some(parcel.lane_key().into_owned()),
             payload: parcel.message.payload().to_vec(),
             headers: parcel.message.headers().to_vec(),
             due: Instant::now() + wait.after,

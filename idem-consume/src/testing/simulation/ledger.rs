@@ -51,6 +51,7 @@ impl Topic {
 }
 
 /// The service's database.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub(super) struct Ledger {
     pub(super) has_inbox: bool,
     pub(super) overtakes_missing_rows: bool,

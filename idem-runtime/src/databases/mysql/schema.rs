@@ -54,7 +54,7 @@ impl Schema for sqlx::MySql {
     }
 
     async fn record_format(conn: &mut MySqlConnection, table: &str, create: Option<String>) -> sqlx::Result<()> {
-        let create = create.map(|create| create + " ENGINE = InnoDB; ").unwrap_or_default();
+        let create = create.map_or_default(|create| create + " ENGINE = InnoDB; ");
         let statements =
             format!("{create}INSERT IGNORE INTO {table} (version) VALUES ({FORMAT}); COMMIT AND NO CHAIN NO RELEASE");
         sqlx::raw_sql(BOUND).execute(&mut *conn).await?;

@@ -285,7 +285,7 @@ impl TxState {
     /// Returns the statement that checks the transaction before COMMIT (the seal). It releases the savepoint that was
     /// set after the claim, and so fails if the transaction has ended or the claim was rolled back.
     pub(crate) fn seal(&self) -> String {
-        let mark = self.captured.as_ref().map(|captured| captured.mark).unwrap_or_default();
+        let mark = self.captured.as_ref().map_or_default(|captured| captured.mark);
         format!("RELEASE SAVEPOINT {mark}; ")
     }
 
@@ -462,7 +462,7 @@ impl Settings {
     /// another database.
     pub(crate) fn schema(&self) -> String {
         let database = self.database.as_deref().map(quote);
-        database.map(|name| format!("{name}.")).unwrap_or_default()
+        database.map_or_default(|name| format!("{name}."))
     }
 }
 

@@ -1,6 +1,5 @@
 //! The statements on the outbox on PostgreSQL, and LISTEN.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use event_listener::Event;
@@ -54,7 +53,7 @@ impl OutboxQueries for Postgres {
         // The commit waits for that lock. The server has to give up before the client does, because a session that waits does
         // not notice that its client has gone.
         notify: |tenant| {
-            let payload = tenant.map(|tenant| format!("{FOR_TENANT}{tenant}")).unwrap_or_default();
+            let payload = tenant.map_or_default(|tenant| format!("{FOR_TENANT}{tenant}"));
             format!("NOTIFY idem_outbox, {}; SET LOCAL lock_timeout = 500", quote(&payload))
         },
         notify_inbox: |payload| format!("NOTIFY idem_inbox, {}; SET LOCAL lock_timeout = 500", quote(payload)),
@@ -109,7 +108,7 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
 
 /// Listens on a connection outside the user's pool, and passes each notification on to `wakeup` or to the inboxes. It only
 /// ever returns `None`, when that connection fails or does not answer within `deadline`. Resets `failures` once it listens.
-async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration, failures: &mut u32) -> Option<Infallible> {
+async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration, failures: &mut u32) -> Option<!> {
     let options = (*pool.connect_options()).clone();
     // Never listen behind a pooler, where notifications would go to whichever client has the session. If the test for a
     // pooler fails, return, so that the caller retries.

@@ -200,14 +200,14 @@ impl TxState {
     /// before the claim.
     pub(crate) fn restoring(&self) -> String {
         let columns = |claim: &Settings| format!(", {}", claim.restore_columns(never_local));
-        self.settings().map(columns).unwrap_or_default()
+        self.settings().map_or_default(columns)
     }
 
     /// Like [`restoring`](Self::restoring), but the columns also set what seems unchanged, which undoes a `SET`
     /// that a `SET LOCAL` hides.
     pub(crate) fn restoring_all(&self) -> String {
         let columns = |claim: &Settings| format!(", {}", claim.set_columns());
-        self.settings().map(columns).unwrap_or_default()
+        self.settings().map_or_default(columns)
     }
 
     pub(crate) fn is_set(&self) -> bool {

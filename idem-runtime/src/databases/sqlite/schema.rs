@@ -85,7 +85,7 @@ impl Schema for Sqlite {
     }
 
     async fn record_format(conn: &mut SqliteConnection, table: &str, create: Option<String>) -> sqlx::Result<()> {
-        let create = create.map(|create| create + "; ").unwrap_or_default();
+        let create = create.map_or_default(|create| create + "; ");
         let statements = format!("{create}INSERT INTO {table} (version) VALUES ({FORMAT}) ON CONFLICT DO NOTHING");
         Self::query(conn, statements).await.map(drop)
     }

@@ -158,7 +158,7 @@ pub(super) struct WriteGuard {
 impl WriteGuard {
     fn open(&self) {
         let less = |deliveries: usize| Some(deliveries.saturating_sub(1));
-        let _ = self.deliveries.fetch_update(Ordering::AcqRel, Ordering::Acquire, less);
+        let _ = self.deliveries.try_update(Ordering::AcqRel, Ordering::Acquire, less);
     }
 
     fn for_claim(claim: i64) -> Option<Arc<Self>> {

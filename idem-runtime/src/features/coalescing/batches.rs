@@ -159,7 +159,6 @@ impl<DB: Backend, M> Gathered<DB, M> {
     }
 
     /// The messages, in their order.
-    #[must_use]
     pub fn messages(&self) -> impl ExactSizeIterator<Item = &M> {
         self.members.seats.iter().map(|seat| &seat.message)
     }

@@ -152,7 +152,7 @@ pub(super) fn record(program: &Program, before: &Snapshot, facts: &Facts, next: 
         }
         let routes = &mut next.records.entry(loss.consumer.to_owned()).or_default().lost_routes;
         let known = routes.iter().position(|lost| loss.is(lost));
-        let known = known.map(|index| routes.remove(index)).unwrap_or_default();
+        let known = known.map_or_default(|index| routes.remove(index));
         let until = until(&loss, program, before, facts).max(known.until);
 
         // Later messages may be due before the last delayed one, so only their ids tell them apart.

@@ -63,7 +63,7 @@ impl EffectKey {
         generation: i64,
     ) -> Self {
         let Identity { consumer, key, version } = identity;
-        let version = version.map(|version| version.to_string()).unwrap_or_default();
+        let version = version.map_or_default(|version| version.to_string());
         let generation = generation.to_string();
         let parts = ["idem effect", namespace, consumer, key, &version, effect, &generation];
         let mut digest = Sha256::new();

@@ -73,7 +73,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
         // corrected, or an HTTP client and its request.
         let mut statements = Statements::new(DB::SYNTAX, message, &calls, slot.letter());
         statements.content.correction = correction(slot).await?;
-        statements.content.origin = http.as_ref().map(HttpRequest::origin).unwrap_or_default();
+        statements.content.origin = http.as_ref().map_or_default(HttpRequest::origin);
         let name = calls.name;
         let ready = match (namespace(), calls.request) {
             (Some(namespace), Ok(request)) => Ok((namespace, request)),

@@ -33,11 +33,7 @@ pub(crate) async fn late_groups<DB: Backend>(conn: &mut DB::Connection) -> sqlx:
 
 /// Warns if a message of the group is overdue, or has waited for very long.
 pub(crate) fn judge(group: &Group, is_paced: bool) -> Option<Finding> {
-    let whom = group
-        .handler
-        .as_ref()
-        .map(|name| format!(" for `{name}`"))
-        .unwrap_or_default();
+    let whom = group.handler.as_ref().map_or_default(|name| format!(" for `{name}`"));
     let has = format!(
         "the inbox `{}` has {}{}{whom}",
         group.queue,

@@ -1,7 +1,6 @@
 //! Finds events that a relay would never read, because they are in another schema or hidden by row-level security. To
 //! the relay itself, the outbox then seems empty.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use sqlx::Pool;
@@ -100,7 +99,7 @@ pub(super) async fn watch<DB: Backend>(
     interval: Duration,
     shortest_timeout: Duration,
     report: impl Fn(&Error),
-) -> Infallible {
+) -> ! {
     let mut deadline = shortest_timeout;
 
     loop {

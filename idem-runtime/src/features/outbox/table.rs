@@ -1,6 +1,5 @@
 //! The operator's API on the outbox: counting, listing, retrying, discarding and resending events.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
 
@@ -176,9 +175,9 @@ impl<DB: Backend> Outbox<DB> {
     }
 
     /// Notifies the relays of other processes each time this process commits events, if the database has notifications.
-    pub(super) async fn notify_others(&self) -> Infallible {
+    pub(super) async fn notify_others(&self) -> ! {
         let Some(Notifications { notify, .. }) = DB::NOTIFICATIONS else {
-            return pending().await;
+            pending().await
         };
         let mut published = wakeup::RELAYS.listen(tenant_of(&self.pool));
         loop {

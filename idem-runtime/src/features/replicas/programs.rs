@@ -65,7 +65,7 @@ impl<'p> Programs<'p> {
     /// The routes that a worker knows to belong to other programs.
     pub(super) fn foreign_routes(&self, worker: &Process) -> BTreeSet<Route> {
         let version = self.version(worker);
-        version.map(|version| version.foreign.clone()).unwrap_or_default()
+        version.map_or_default(|version| version.foreign.clone())
     }
 
     /// Whether two workers share a handler, and are not known to be different programs.

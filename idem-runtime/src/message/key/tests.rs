@@ -53,7 +53,7 @@ fn p7_different_composite_keys_never_share_a_stored_form() {
         for part in &parts {
             writer.part(part);
         }
-        let text = writer.finish().map(|key| key.0).unwrap_or_default();
+        let text = writer.finish().map_or_default(|key| key.0);
         assert!(!text.is_empty(), "{parts:?} is a key");
         if let Some(other) = seen.insert(text.clone(), parts.clone()) {
             assert_eq!(other, parts, "both are stored as {text}");

@@ -72,7 +72,7 @@ impl Progress {
 
     /// Records that a consumer has processed this key. Returns `false` if that was already recorded.
     pub(crate) fn insert(&mut self, action: Identity<'_>) -> bool {
-        let version = action.version.map(|version| version.to_string()).unwrap_or_default();
+        let version = action.version.map_or_default(|version| version.to_string());
         let key = format!("{version}:{}", action.key);
         let entry = (action.consumer.to_owned(), key.into_bytes());
         let is_new = !self.done.contains(&entry);

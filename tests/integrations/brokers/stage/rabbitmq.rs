@@ -137,7 +137,7 @@ impl Rabbit {
                 .inner()
                 .get("idem-reason")
                 .and_then(|reason| reason.as_long_string());
-            copies.push((got.delivery.data, reason.map(ToString::to_string).unwrap_or_default()));
+            copies.push((got.delivery.data, reason.map_or_default(ToString::to_string)));
         }
         copies
     }

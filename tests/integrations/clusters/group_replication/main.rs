@@ -150,7 +150,7 @@ async fn p2_deliveries_are_refused_in_multi_primary_mode_unless_the_check_is_wai
     assert_eq!(finding(&fresh).await, None);
     for message in 0..100 {
         let (one, other) = tokio::join!(is_processed(&fresh, message), is_processed(&fresh, message));
-        assert!(one != other);
+        assert_ne!(one, other);
     }
     assert_eq!(group.run_caught_up(1, "SELECT 1 FROM fresh.effects").await, 100);
     assert!(finding(&first).await.is_some(), "a waiver is for its own database only");

@@ -67,7 +67,7 @@ pub(crate) async fn charge(provider: SocketAddr, message: i64, key: Option<&Effe
     reach(Point::BeforeRequest);
     let connected = TcpStream::connect(provider).await;
     let mut stream = connected.map_err(|error| Failed::rejected(Marked::outage(error)))?;
-    let key = key.map(ToString::to_string).unwrap_or_default();
+    let key = key.map_or_default(ToString::to_string);
     stream.write_all(format!("{message} {key}\n").as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;

@@ -43,9 +43,7 @@ impl<DB: Backend> Actions<DB> {
         let why = options.why;
         check_reason(why)?;
         if !is_reported(&Replicas::read(&self.pool).await?, address, handler) {
-            let handler = handler
-                .map(|name| format!(" with the handler `{name}`"))
-                .unwrap_or_default();
+            let handler = handler.map_or_default(|name| format!(" with the handler `{name}`"));
             let what = format!("no process has reported a source `{}`{handler}", address.consumer);
             return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         }

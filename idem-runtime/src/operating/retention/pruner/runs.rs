@@ -1,6 +1,5 @@
 //! Starts the pruner's runs, limits their time, and detects when the lock that pruners share is stuck.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
@@ -84,7 +83,7 @@ impl<DB: Backend> Pruner<DB> {
                 schedule.next(result).await?;
             }
         };
-        let Err::<Infallible, _>(closed) = self.supervisor.watch(&self.pool, runs).await;
+        let Err::<!, _>(closed) = self.supervisor.watch(&self.pool, runs).await;
         PruneError::Database(closed)
     }
 

@@ -38,7 +38,6 @@ pub struct ForgetPeriodPlan {
 
 impl ForgetPeriodPlan {
     /// The claims' keys in their stored form, in which a business key starts with `|`.
-    #[must_use]
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &str> {
         self.claims.iter().map(|(_, key)| key.as_str())
     }

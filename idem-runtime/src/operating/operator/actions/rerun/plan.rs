@@ -125,7 +125,6 @@ pub struct RerunPlan {
 
 impl RerunPlan {
     /// The messages, without their payloads and calls, in the order in which they are queued.
-    #[must_use]
     pub fn messages(&self) -> impl ExactSizeIterator<Item = &Finished> {
         self.messages.iter().map(|planned| &planned.message)
     }
