@@ -41,16 +41,18 @@ pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
     )
 }
 
-/// Returns an expression for the stored form of [`ID_HEADER`], whose value is the SQL expression `id`.
-pub(crate) fn id_header(sql: &Syntax, id: &str) -> String {
-    (sql.headers.header)(&format!("'{}:{ID_HEADER}'", ID_HEADER.len()), id)
+/// The condition that a dead letter, a row of the inbox or a finished message has this header, with the value of the SQL
+/// expression `value`.
+pub(crate) fn has_header(sql: &Syntax, name: &str, value: &str) -> String {
+    let header = (sql.headers.header)(&format!("'{}:{name}'", name.len()), value);
+    (sql.headers.contains)("headers", &header)
 }
 
 /// The condition that the dead letter has no key, and that its message's id is the value of the SQL expression `id`.
 pub(crate) fn has_id(sql: &Syntax, id: &str) -> String {
     format!(
         "idem_dead_letters.message_id IS NULL AND {}",
-        (sql.headers.contains)("headers", &id_header(sql, id))
+        has_header(sql, ID_HEADER, id)
     )
 }
 

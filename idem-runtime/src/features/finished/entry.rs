@@ -42,6 +42,11 @@ pub struct Finished {
 impl Finished {
     /// How much of a payload is read.
     pub const PAYLOAD_BYTES: usize = 4096;
+
+    /// Whether the message may have a dead letter. One that no handler was called for was ignored or could not be read.
+    pub(crate) fn may_be_dead(&self) -> bool {
+        self.calls.is_empty() || self.calls.iter().any(|call| call.outcome == CallOutcome::Dead)
+    }
 }
 
 /// How one handler has finished with a message. Of several calls with the same outcome, only the first is kept.

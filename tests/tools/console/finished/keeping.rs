@@ -109,25 +109,6 @@ async fn p12_the_pruner_removes_each_message_after_the_time_for_which_it_was_kep
 }
 
 #[tokio::test]
-async fn erasing_an_ordering_key_or_an_id_clears_its_kept_messages() {
-    let shop = Shop::new().await;
-    let ids = ["7/paid", "7/again", "8/paid", "9/paid"];
-    shop.run(shop.service(), async || shop.finish("paid", ids, "Elm St").await)
-        .await;
-
-    let erased = shop.json("erase 7 8/paid other --yes").await;
-    assert_eq!(erased["erased"]["finished message"], 3);
-    assert_eq!(erased["unmatched"], serde_json::json!(["other"]));
-    assert_eq!(
-        shop.count("idem_finished WHERE length(payload) > 0 OR length(headers) > 0")
-            .await,
-        1
-    );
-    let rerun = shop.json("rerun shipping --since 1h --until now --dry-run").await;
-    assert_eq!(rerun["messages"], serde_json::json!(["9/paid"]));
-}
-
-#[tokio::test]
 async fn only_a_service_that_keeps_messages_creates_or_needs_the_table() {
     let shop = Shop::new().await;
     shop.run(shop.plain_service().on("paid", book).on("paid", ship), async || {

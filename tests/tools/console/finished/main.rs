@@ -20,6 +20,7 @@ use idem_tests::consuming::until;
 mod postgres {
     type Db = sqlx::Postgres;
     const SERIAL: &str = "bigserial PRIMARY KEY";
+    mod erasing;
     mod keeping;
     mod reruns;
     #[path = "../../../support/rows_read.rs"]
@@ -33,6 +34,7 @@ mod postgres {
 mod mysql {
     type Db = sqlx::MySql;
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
+    mod erasing;
     mod keeping;
     mod reruns;
     #[path = "../../../support/rows_read.rs"]
@@ -46,6 +48,7 @@ mod mysql {
 mod sqlite {
     type Db = sqlx::Sqlite;
     const SERIAL: &str = "integer PRIMARY KEY";
+    mod erasing;
     mod keeping;
     mod reruns;
     #[path = "../../../support/rows_read.rs"]

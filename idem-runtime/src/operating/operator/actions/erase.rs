@@ -1,5 +1,6 @@
 //! Erases the data of finished messages. Their claims stay, so that the messages do not run again.
 
+mod kept;
 mod places;
 
 use std::collections::HashSet;
@@ -46,7 +47,8 @@ impl ErasurePlan {
             "Payloads, headers, errors, requests and results are erased permanently, including from the history.",
             "Keys, fingerprints and states are kept, so a late copy is still a duplicate, and no effect is called \
              again. A duplicate no longer gets a stored result.",
-            "Data under a business key or another handler's key is only erased if you name that key too. Archive files, backups, logs and the broker are not touched.",
+            "Data under a business key or another handler's key is only erased if you name that key too, or if the message was \
+             kept with `keep_finished`. Archive files, backups, logs and the broker are not touched.",
         ];
         sentences.map(str::to_owned).into()
     }
@@ -65,7 +67,8 @@ fn refuse_unfinished(unfinished: &[String]) -> Result<(), Objection> {
 impl<DB: Backend> Actions<DB> {
     /// Plans to erase the messages that have one of these keys or business keys, in their stored form: of one consumer,
     /// or of all. That includes the copies of the sent events that have such a key or id, or that such a message
-    /// caused, and the finished messages that have such an id or ordering key.
+    /// caused. Among the messages that a service has kept, a key may also be an id or an ordering key, and each handler's
+    /// data is found under whichever key it has used.
     ///
     /// It objects if any of this work is unfinished, or an effect is unsettled.
     ///

@@ -1,7 +1,7 @@
 //! Searches dead letters, waiting messages and events for a text. No index can help, so only the newest rows are read.
 
 use crate::backend::Backend;
-use crate::backend::letters::id_header;
+use crate::backend::letters::{ID_HEADER, has_header};
 use crate::backend::statement::Values;
 use crate::backend::syntax::Syntax;
 use crate::backend::tables::{INBOX_TABLE, LETTERS, OUTBOX, SENT, SideTable};
@@ -52,7 +52,7 @@ impl<DB: Backend> Actions<DB> {
         let sql = DB::SYNTAX;
         let mut values = Values::default();
         let text = values.text(text);
-        let has_id = (sql.headers.contains)("headers", &id_header(sql, &text));
+        let has_id = has_header(sql, ID_HEADER, &text);
         let of_letters = or_within(sql, scope, has_id, &text, &["headers", "payload", "corrected"]);
         let of_letters = format!("state <> 'archived' AND ({of_letters})");
         let of_inbox = or_within(sql, scope, "1 = 0".to_owned(), &text, &["headers", "payload"]);

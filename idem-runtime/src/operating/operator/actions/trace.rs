@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::backend::Backend;
 use crate::backend::inbox::names;
-use crate::backend::letters::has_id;
+use crate::backend::letters::{has_header, has_id};
 use crate::backend::statement::Values;
 use crate::backend::syntax::one_of;
 use crate::backend::tables::{INBOX_TABLE, LETTERS, SideTable};
@@ -17,7 +17,6 @@ use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, selec
 use crate::features::dead_letters::table::DeadLetters;
 use crate::features::effects::entry::Entry as Effect;
 use crate::features::effects::table::Ledger;
-use crate::features::finished::call::CallOutcome;
 use crate::features::finished::entry::Finished;
 use crate::features::finished::table::FinishedMessages;
 use crate::features::history::entry::{Action, Record};
@@ -230,17 +229,9 @@ impl<DB: Backend> Actions<DB> {
 
     /// Returns the ids of the rows whose header has this ordering key. No index has it, so only the newest rows are searched.
     async fn newest_with_key(&self, table: &SideTable, key: &str) -> Result<Vec<i64>, Error> {
-        let headers = &DB::SYNTAX.headers;
         let mut values = Values::default();
-        let header = (headers.header)(&format!("'{}:{EVENT_KEY}'", EVENT_KEY.len()), &values.text(key));
-        self.newest(
-            table,
-            table.name,
-            "id",
-            &(headers.contains)("headers", &header),
-            &values,
-        )
-        .await
+        let has_key = has_header(DB::SYNTAX, EVENT_KEY, &values.text(key));
+        self.newest(table, table.name, "id", &has_key, &values).await
     }
 
     async fn claims_with(&self, keys: &Keys) -> sqlx::Result<Vec<Claim>> {
@@ -262,10 +253,8 @@ impl<DB: Backend> Actions<DB> {
         let mut conditions = vec![one_of("message_id", keys.all().iter().map(|key| sql.text(key)))];
 
         // No index has the id of a letter without a key, or a business key. So only look for those that may exist.
-        let may_be_dead = |message: &&Finished| {
-            message.calls.is_empty() || message.calls.iter().any(|call| call.outcome == CallOutcome::Dead)
-        };
-        let ids = trace.finished.iter().filter(may_be_dead).map(|message| &message.id);
+        let messages = trace.finished.iter().filter(|message| message.may_be_dead());
+        let ids = messages.map(|message| &message.id);
         let ids: Vec<String> = spellings
             .iter()
             .chain(ids)

@@ -15,6 +15,7 @@ use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, selec
 use crate::features::effects::table::Ledger;
 use crate::features::finished::row::hash_of_key;
 use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::erase::kept::{KeptMessages, is_caused_by};
 use crate::protocol::autonomous;
 
 /// Replaces the error text of an erased effect. A delivery that still needs the effect's result fails with this reason.
@@ -60,8 +61,9 @@ impl Place {
         match self.table {
             "idem_outbox_sent" => events(sql, &[key]),
             "idem_finished" => format!(
-                "key_hash = {} OR digest IN (SELECT digest FROM idem_finished WHERE {is_stored})",
-                hash_of_key(key.as_bytes())
+                "key_hash = {} OR {} OR digest IN (SELECT digest FROM idem_finished WHERE {is_stored})",
+                hash_of_key(key.as_bytes()),
+                is_caused_by(sql, key)
             ),
             "idem_history" => Actions::<DB>::has_key(&stored),
             "idem_dead_letters" => format!("{} OR {}", Actions::<DB>::has_key(&stored), has_id(sql, &sql.text(key))),
@@ -99,6 +101,7 @@ struct ErasureTarget<'a, DB: Backend> {
     /// All keys in each of their [`stored_forms`].
     stored: Vec<String>,
     consumer: Option<&'a str>,
+    kept: KeptMessages,
 }
 
 impl<DB: Backend> ErasureTarget<'_, DB> {
@@ -118,13 +121,33 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             None => consumers_in(self.pool, table).await?,
         };
         let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
-        let keys = among("message_id", &self.stored);
+        let mut rows = among("message_id", &self.stored);
         // The consumers are only listed so that the index can be used. If the list may be truncated, leave it out,
         // because the erasure would otherwise miss rows.
-        if consumers.len() >= MOST_CONSUMERS {
-            return Ok(Some(keys));
+        if consumers.len() < MOST_CONSUMERS {
+            rows = format!("{} AND {rows}", among("consumer", &consumers));
         }
-        Ok(Some(format!("{} AND {keys}", among("consumer", &consumers))))
+        Ok(Some(self.or_handlers_keys(rows, |keys| among("message_id", keys))))
+    }
+
+    /// Widens an SQL condition to the rows under each handler's own keys for the kept messages.
+    fn or_handlers_keys(&self, condition: String, has_key: impl Fn(&[String]) -> String) -> String {
+        let mut conditions = vec![condition];
+        for (handler, keys) in self.kept.keys_by_handler() {
+            if self.consumer.is_none_or(|consumer| consumer == handler) {
+                conditions.push(format!(
+                    "consumer = {} AND {}",
+                    DB::SYNTAX.text(handler),
+                    has_key(&keys)
+                ));
+            }
+        }
+        format!("({})", conditions.join(" OR "))
+    }
+
+    /// Builds the SQL condition for the messages' dead letters or history records, by their keys and business keys.
+    fn has_key(&self) -> String {
+        self.or_handlers_keys(Actions::<DB>::has_key(&self.stored), Actions::<DB>::has_key)
     }
 
     /// Restricts an SQL condition to the erasure's consumer, if it has one. It also adds `id > 0`, because MySQL with
@@ -169,23 +192,28 @@ impl Search {
         consumer: Option<&str>,
     ) -> Result<Self, Error> {
         let stored = keys.iter().flat_map(|key| stored_forms(key));
-        let wanted = ErasureTarget {
+        let mut wanted = ErasureTarget {
             pool,
             keys,
             stored: stored.collect(),
             consumer,
+            kept: KeptMessages::default(),
         };
+        if wanted.exists("idem_finished").await? {
+            wanted.kept = KeptMessages::find(pool, keys, &wanted.stored, consumer).await?;
+        }
+
         let mut search = Self::default();
         search.claims(&wanted).await?;
         search.letters(&wanted).await?;
         search.effects(&wanted).await?;
         search.events(&wanted).await?;
         search.inbox(&wanted).await?;
-        search.finished(&wanted).await?;
+        search.finished(&wanted);
 
         // Keep the records of operators' changes, but clear the payloads in them.
         if wanted.exists("idem_history").await? {
-            let records = wanted.restrict_to_consumer(&Actions::<DB>::has_key(&wanted.stored));
+            let records = wanted.restrict_to_consumer(&wanted.has_key());
             let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
             search.add(
                 "history record",
@@ -256,7 +284,9 @@ impl Search {
 
         // Match a dead letter by the id that its message arrived with, or by its keys.
         let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
-        let conditions: Vec<String> = ids.chain([Actions::<DB>::has_key(&wanted.stored)]).collect();
+        let mut conditions: Vec<String> = ids.chain([wanted.has_key()]).collect();
+        conditions.extend(wanted.kept.keyless_letters(DB::SYNTAX));
+        conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
         let letters = wanted.restrict_to_consumer(&conditions.join(" OR "));
 
         // No index has the business key, so read the table once now. The erasure's own statements then only look at
@@ -322,45 +352,31 @@ impl Search {
 
     async fn inbox<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if wanted.exists("idem_inbox").await? {
-            let ids = one_of("message_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
+            let ids = wanted.keys.iter().copied().chain(wanted.kept.ids());
+            let mut conditions = vec![one_of("message_id", ids.map(|id| DB::SYNTAX.text(id)))];
+            conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
             self.unfinished.push(BlockerQuery {
-                select: format!("SELECT id FROM idem_inbox WHERE {ids} ORDER BY id"),
+                select: format!(
+                    "SELECT id FROM idem_inbox WHERE {} ORDER BY id",
+                    conditions.join(" OR ")
+                ),
                 name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
             });
         }
         Ok(())
     }
 
-    /// Adds the statement that clears the kept messages that have one of the keys as their id, their ordering key or a
-    /// handler's key.
-    async fn finished<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
-        if !wanted.exists("idem_finished").await? {
-            return Ok(());
-        }
-        let sql = DB::SYNTAX;
-        let ids = one_of("message_id", wanted.stored.iter().map(|key| sql.text(key)));
-        let hashes = one_of("key_hash", wanted.keys.iter().map(|key| hash_of_key(key.as_bytes())));
-        let query = match wanted.consumer {
-            Some(handler) => format!(
-                "SELECT digest FROM idem_finished WHERE {ids} AND handler = {}",
-                sql.text(handler)
-            ),
-            None => format!(
-                "SELECT digest FROM idem_finished WHERE {ids} UNION SELECT digest FROM idem_finished WHERE {hashes}"
-            ),
-        };
-        let digests = select(wanted.pool, &query, |row| row.text(0)).await?;
+    /// Adds the statement that clears the content of the kept messages.
+    fn finished<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) {
+        let digests: Vec<String> = wanted.kept.digests().map(|digest| DB::SYNTAX.text(digest)).collect();
         if !digests.is_empty() {
-            let digests = one_of("digest", digests.iter().map(|digest| sql.text(digest)));
-            let assignments = "is_whole = 0, headers = NULL, payload = NULL";
             self.add(
                 "finished message",
                 "idem_finished",
-                format!("{digests} AND is_whole = 1"),
-                Some(assignments),
+                format!("{} AND is_whole = 1", one_of("digest", digests)),
+                Some("is_whole = 0, headers = NULL, payload = NULL"),
             );
         }
-        Ok(())
     }
 
     async fn events<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {

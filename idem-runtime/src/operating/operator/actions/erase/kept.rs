@@ -1,0 +1,100 @@
+//! Finds the finished messages of an erasure, which say under which other keys their data is stored.
+
+use std::collections::BTreeMap;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::letters::{has_header, has_id};
+use crate::backend::syntax::{Syntax, one_of};
+use crate::error::Error;
+use crate::event::headers::{CAUSATION_ID, EVENT_KEY, from_key};
+use crate::features::dead_letters::queries::select;
+use crate::features::finished::entry::Finished;
+use crate::features::finished::row::hash_of_key;
+use crate::features::finished::table::FinishedMessages;
+
+/// The kept messages that an erasure concerns.
+#[derive(Default)]
+pub(super) struct KeptMessages {
+    /// The messages that have one of the keys as their id, their ordering key or a handler's key.
+    named: Vec<Finished>,
+    /// The digests of the messages that have one of the keys as their causation id.
+    caused: Vec<String>,
+    /// Those of the keys that are the ordering key of a kept message.
+    ordering_keys: Vec<String>,
+}
+
+/// Builds the SQL condition that the message with this key has caused a kept message.
+pub(super) fn is_caused_by(sql: &Syntax, key: &str) -> String {
+    has_header(sql, CAUSATION_ID, &sql.text(&from_key(key)))
+}
+
+impl KeptMessages {
+    /// Finds the messages. `stored` has the keys in each form in which a handler may have stored them.
+    pub(super) async fn find<DB: Backend>(
+        pool: &Pool<DB>,
+        keys: &[&str],
+        stored: &[String],
+        consumer: Option<&str>,
+    ) -> Result<Self, Error> {
+        const DIGESTS: &str = "SELECT digest FROM idem_finished WHERE";
+        let sql = DB::SYNTAX;
+        let ids = one_of("message_id", stored.iter().map(|key| sql.text(key)));
+        let hashes = one_of("key_hash", keys.iter().map(|key| hash_of_key(key.as_bytes())));
+        let query = match consumer {
+            Some(handler) => format!("{DIGESTS} {ids} AND handler = {}", sql.text(handler)),
+            None => format!("{DIGESTS} {ids} UNION {DIGESTS} {hashes}"),
+        };
+        let digests = select(pool, &query, |row| row.text(0)).await?;
+        let named = FinishedMessages::new(pool).read(&digests, 0).await?;
+
+        // No index has the causation id, so this reads the whole table.
+        let causes: Vec<String> = keys.iter().map(|key| is_caused_by(sql, key)).collect();
+        let query = format!("{DIGESTS} is_whole = 1 AND ({})", causes.join(" OR "));
+        let caused = select(pool, &query, |row| row.text(0)).await?;
+
+        let orders = |key: &&&str| {
+            named
+                .iter()
+                .any(|message| message.key.as_deref() == Some(key.as_bytes()))
+        };
+        let ordering_keys = keys.iter().filter(orders).map(|key| (*key).to_owned()).collect();
+        Ok(Self {
+            named,
+            caused,
+            ordering_keys,
+        })
+    }
+
+    pub(super) fn digests(&self) -> impl Iterator<Item = &String> {
+        self.named.iter().map(|message| &message.digest).chain(&self.caused)
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+        let ids = self.named.iter().map(|message| message.id.as_str());
+        ids.filter(|id| !id.is_empty())
+    }
+
+    /// Returns each handler's keys for the messages. Another handler may use the same key for something else.
+    pub(super) fn keys_by_handler(&self) -> BTreeMap<&str, Vec<String>> {
+        let mut keys: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for call in self.named.iter().flat_map(|message| &message.calls) {
+            keys.entry(&call.handler).or_default().extend_from_slice(&call.keys);
+        }
+        keys
+    }
+
+    /// Builds SQL conditions for the dead letters and the rows of the inbox that have one of the ordering keys.
+    pub(super) fn with_ordering_key(&self, sql: &Syntax) -> impl Iterator<Item = String> {
+        let keys = self.ordering_keys.iter();
+        keys.map(|key| has_header(sql, EVENT_KEY, &sql.text(key)))
+    }
+
+    /// Builds SQL conditions for the messages' dead letters that have no key.
+    pub(super) fn keyless_letters(&self, sql: &Syntax) -> impl Iterator<Item = String> {
+        let messages = self.named.iter();
+        let messages = messages.filter(|message| message.may_be_dead() && !message.id.is_empty());
+        messages.map(|message| has_id(sql, &sql.text(&message.id)))
+    }
+}

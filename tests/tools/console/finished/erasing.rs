@@ -1,0 +1,117 @@
+//! `idem erase` finds a kept message's data under whichever key it is stored.
+
+use std::time::SystemTime;
+
+use idem::prelude::*;
+use idem_consume::testing::InMemory;
+use idem_tests::consuming::until;
+use serde_json::json;
+
+use super::Db;
+use super::shop::{DAY, PROVIDER, Release, Shop, book, note, ship};
+
+const PAYLOADS: &str = "idem_finished WHERE length(payload) > 0";
+
+#[tokio::test]
+async fn erasing_an_ordering_key_or_an_id_clears_its_kept_messages() {
+    let shop = Shop::new().await;
+    let ids = ["7/paid", "7/again", "8/paid", "9/paid"];
+    shop.run(shop.service(), async || shop.finish("paid", ids, "Elm St").await)
+        .await;
+
+    let erased = shop.json("erase 7 8/paid other --yes").await;
+    assert_eq!(erased["erased"]["finished message"], 3);
+    assert_eq!(erased["unmatched"], serde_json::json!(["other"]));
+    assert_eq!(
+        shop.count("idem_finished WHERE length(payload) > 0 OR length(headers) > 0")
+            .await,
+        1
+    );
+    let rerun = shop.json("rerun shipping --since 1h --until now --dry-run").await;
+    assert_eq!(rerun["messages"], serde_json::json!(["9/paid"]));
+}
+
+#[idempotent(key = "name", consumer = "labels", retain = "forever")]
+async fn print_label(
+    tx: &mut Tx<Db>,
+    Json(name): Json<String>,
+    State(release): State<Release>,
+    #[effect(via = PROVIDER, call = release.call("label", key))] label: u8,
+) -> anyhow::Result<()> {
+    note(tx, format!("label {name} {label}")).await
+}
+
+#[idempotent(key = "name", consumer = "refunds", retain = "forever")]
+async fn refund(
+    tx: &mut Tx<Db>,
+    Json(name): Json<String>,
+    State(release): State<Release>,
+    #[effect(via = PROVIDER, call = release.call("refund", key))] refund: u8,
+) -> anyhow::Result<()> {
+    note(tx, format!("refund {name} {refund}")).await
+}
+
+#[tokio::test]
+async fn erasing_an_ordering_key_clears_only_the_effects_of_its_own_messages() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("paid", print_label).on("returned", refund);
+    shop.run(service, async || {
+        shop.finish("paid", ["7/paid"], "a").await;
+        shop.finish("paid", ["8/paid"], "b").await;
+        // Another handler has the same key for another order.
+        shop.finish("returned", ["9/returned"], "a").await;
+    })
+    .await;
+
+    let erased = shop.json("erase 7 --yes").await;
+    assert_eq!(erased["erased"], json!({ "effect": 1, "finished message": 1 }));
+    let cleared = "idem_effects WHERE result IS NULL AND consumer = 'labels' AND message_id = 'a'";
+    assert_eq!(shop.count(cleared).await, 1);
+}
+
+#[tokio::test]
+async fn an_ordering_key_is_not_erased_while_it_has_a_dead_letter_or_a_timer() {
+    let shop = Shop::new().await;
+    shop.run(shop.service(), async || {
+        shop.finish("paid", ["7/paid"], "nowhere").await;
+        shop.finish("paid", ["8/paid", "9/paid"], "Elm St").await;
+    })
+    .await;
+    let timer = Event::new("timeout", &()).key("8").not_before(SystemTime::now() + DAY);
+    let mut tx = idem::begin(&shop.pool).await.unwrap();
+    let inbox = Inbox::new(&shop.pool, "shop");
+    inbox.send(&mut tx, "deadline", timer).await.unwrap();
+    tx.commit().await.unwrap();
+
+    let refused = shop.idem("erase 7 --yes").await;
+    refused.fails(1, &["unfinished", "dead letter 1 of `shipping`"]);
+    let refused = shop.idem("erase 8 --yes").await;
+    refused.fails(1, &["unfinished", "of the inbox"]);
+    assert_eq!(shop.count(PAYLOADS).await, 3);
+    shop.idem("erase 9 --yes").await.done();
+    assert_eq!(shop.count(PAYLOADS).await, 2);
+}
+
+#[idempotent(key = "id", consumer = "orders", retain = "forever")]
+async fn place(tx: &mut Tx<Db>, MessageId(id): MessageId, Json(address): Json<String>) -> anyhow::Result<()> {
+    tx.publish(Event::new("placed", &address).key("warehouse"))?;
+    note(tx, format!("place {id}")).await
+}
+
+#[tokio::test]
+async fn erasing_a_message_clears_the_kept_events_that_it_has_caused() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("paid", place).on("placed", book).on("placed", ship);
+    let publisher = Inbox::new(&shop.pool, "shop").topics_or(&["placed"], InMemory::new());
+    shop.run(service.publish_to(publisher), async || {
+        shop.send("paid", ["m-1", "m-10"], "Elm St").await;
+        until("the events", async || shop.count(PAYLOADS).await == 4).await;
+        shop.drain().await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let erased = shop.json("erase m-1 --yes").await;
+    assert_eq!(erased["erased"]["finished message"], 2);
+    assert_eq!(shop.count(&format!("{PAYLOADS} AND message_type = 'placed'")).await, 1);
+}
