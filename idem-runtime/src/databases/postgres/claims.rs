@@ -41,12 +41,13 @@ static INSERT_FINGERPRINT: LazyLock<Claiming> = LazyLock::new(|| {
     )
 });
 
-/// Inserts several claims, in the order of the arrays. $5 is the number of claims.
+/// Inserts several claims, in the order of the arrays. $5 is the number of claims. They all get the same time, as on the
+/// other databases, because a rerun would otherwise take the order of their keys for that of their messages.
 static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(
         "WITH claimed AS (\
            INSERT INTO processed_messages (consumer, message_id, processed_at, fingerprint) \
-           SELECT $2, claim.message_id, clock_timestamp(), claim.fingerprint FROM {encoding}, \
+           SELECT $2, claim.message_id, (SELECT clock_timestamp()), claim.fingerprint FROM {encoding}, \
              unnest($3::text[], $4::bytea[]) WITH ORDINALITY AS claim (message_id, fingerprint, place) \
            ORDER BY claim.place \
            ON CONFLICT (consumer, message_id) DO NOTHING RETURNING message_id) \

@@ -34,7 +34,7 @@ static INSERT_BY_DAY: LazyLock<Claiming> = LazyLock::new(|| {
        FROM unnest($3::text[], $4::int[], $5::bytea[]) WITH ORDINALITY AS claim (message_id, number, fingerprint, place)), \
      claimed AS (\
        INSERT INTO processed_messages_by_day (consumer, message_id, day, processed_at, fingerprint) \
-       SELECT $2, asked.message_id, asked.day, clock_timestamp(), asked.fingerprint FROM {encoding}, asked WHERE asked.has_partition ORDER BY asked.place \
+       SELECT $2, asked.message_id, asked.day, (SELECT clock_timestamp()), asked.fingerprint FROM {encoding}, asked WHERE asked.has_partition ORDER BY asked.place \
        ON CONFLICT (consumer, message_id, day) DO NOTHING RETURNING message_id) \
      SELECT {columns}, {keys}, (SELECT min(number) FROM asked WHERE NOT has_partition), \
        CASE WHEN EXISTS (SELECT FROM asked WHERE NOT has_partition) THEN (\
