@@ -70,7 +70,7 @@ async fn p18_a_job_that_sends_its_own_id_and_type_again_gets_a_warning_and_no_ot
             .health()
             .findings
             .into_iter()
-            .filter(|finding| finding.contains("retry_after"))
+            .filter(|finding| finding.contains("Marked::snooze"))
     };
 
     world.send("poll", ["new id", "new type", "other inbox"]).await;
@@ -104,6 +104,6 @@ async fn a_handler_that_forwards_another_inboxs_message_with_its_id_and_type_get
     tx.commit().await.unwrap();
     world.until_applied("poll", 1).await;
     let findings = running.monitor.health().findings.concat();
-    assert!(!findings.contains("retry_after"), "{findings}");
+    assert!(!findings.contains("Marked::snooze"), "{findings}");
     running.stop().await;
 }

@@ -9,6 +9,8 @@ use idem::{Received, Verdict};
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id};
 use idem_tests::consuming::until;
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::world::{Fault, Running, World, book, numbered};
 
@@ -18,7 +20,9 @@ async fn p15_a_job_that_snoozes_uses_no_attempt_logs_no_failure_and_keeps_its_pl
     // With only one subscriber, another test's thread could disable the events for all.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
-    let _logging = tracing::subscriber::set_default(subscriber.finish());
+    // Leave spans out, because SQLite's threads would close them in another subscriber.
+    let subscriber = subscriber.finish().with(filter_fn(|metadata| !metadata.is_span()));
+    let _logging = tracing::subscriber::set_default(subscriber);
 
     for world in World::both().await {
         world.script.fail("book k/0", Fault::Snooze(Duration::from_millis(10)));
