@@ -7,18 +7,8 @@ use idem::Received;
 use tokio::time::sleep;
 
 use super::safeguards::Safeguards;
-use super::world::{World, WorldState};
+use super::world::{Timer, World, WorldState};
 use crate::delivery::shared::ServiceParts;
-
-/// How far a message that was sent with a delay has come since it joined its key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Timer {
-    /// It holds up the later messages of its key.
-    Held,
-    /// It lets them pass.
-    Yielding,
-    Started,
-}
 
 impl WorldState {
     /// Gives the service an inbox and an order, and turns every fifth message into a timer.

@@ -17,7 +17,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ledger::Ledger;
-use super::timers::Timer;
 use crate::delivery::handler::{AbortCause, Judgement};
 use crate::delivery::settlement::Letters;
 use crate::message::Message;
@@ -87,6 +86,16 @@ pub(super) struct StoredMessage {
     pub(super) is_acknowledged: bool,
     /// Set if the message was sent with a delay, which has ended when it is `published`.
     pub(super) timer: Option<Timer>,
+}
+
+/// How far a message that was sent with a delay has come since it joined its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timer {
+    /// It holds up the later messages of its key.
+    Held,
+    /// It lets them pass.
+    Yielding,
+    Started,
 }
 
 #[derive(Clone)]
