@@ -37,6 +37,8 @@ class Build:
     arguments: dict[str, list[str]]
     # The files of each library that was built. There are several if it has several versions or sets of features.
     libraries: dict[str, set[str]]
+    # The folders of everything that was built. Cargo gives each library its own.
+    folders: set[Path]
 
     @staticmethod
     def find() -> "Build":
@@ -55,11 +57,13 @@ class Build:
         example = [CARGO, "build", "--locked", "--workspace", "--all-features", "--example=quickstart", "--test=guide"]
         messages += run([*example, "--message-format=json-render-diagnostics"])
         libraries: dict[str, set[str]] = {}
+        folders: set[Path] = set()
         for message in map(json.loads, messages.splitlines()):
             if message["reason"] == "compiler-artifact":
                 files = (file for file in message["filenames"] if file.endswith(".rlib"))
                 libraries.setdefault(message["target"]["name"], set()).update(files)
-        return Build({values(call, "--crate-name")[0]: call for call in calls}, libraries)
+                folders.update(Path(file).parent for file in message["filenames"])
+        return Build({values(call, "--crate-name")[0]: call for call in calls}, libraries, folders)
 
     def search_paths(self, crate: str) -> list[str]:
         return [f"-L{path}" for path in values(self.arguments[crate], "-L")]

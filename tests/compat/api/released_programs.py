@@ -32,6 +32,7 @@ def check(tree: Path, package: str, kind: str, build: Build) -> None:
     names = ["idem" if name == "idem-sqlx" else name.replace("-", "_") for name in dependencies]
     options = ["--edition=2024", "--emit=metadata", f"--out-dir={tree}", *build.search_paths("idem")]
     options += [f"--extern={name}={build.library(name)}" for name in names]
+    options += [f"-Ldependency={folder}" for folder in sorted(build.folders)]
     if kind == "test":
         options.append("--test")
     # The macros of sqlx read the queries that the release has stored. They also ask Cargo about their package.
