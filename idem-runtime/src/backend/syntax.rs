@@ -153,6 +153,19 @@ pub(crate) fn one_of(expression: &str, values: impl IntoIterator<Item: ToString>
     format!("{expression} IN ({})", values.join(", "))
 }
 
+/// Builds the condition that any of these conditions holds. They are nested by halves, because SQLite refuses a chain of
+/// a thousand.
+pub(crate) fn any_of(conditions: &[String]) -> String {
+    match conditions {
+        [] => "1 = 0".to_owned(),
+        [only] => only.clone(),
+        _ => {
+            let (first, second) = conditions.split_at(conditions.len() / 2);
+            format!("({} OR {})", any_of(first), any_of(second))
+        }
+    }
+}
+
 /// Converts a time to milliseconds since 1970, as the side tables store it.
 pub(crate) fn milliseconds(time: SystemTime) -> u128 {
     time.duration_since(SystemTime::UNIX_EPOCH)

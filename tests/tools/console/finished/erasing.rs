@@ -74,7 +74,7 @@ async fn an_ordering_key_is_not_erased_while_it_has_a_dead_letter_or_a_timer() {
     let shop = Shop::new().await;
     shop.run(shop.service(), async || {
         shop.finish("paid", ["7/paid"], "nowhere").await;
-        shop.finish("paid", ["8/paid", "9/paid"], "Elm St").await;
+        shop.finish("paid", ["9/paid", "10/paid"], "Elm St").await;
     })
     .await;
     let timer = Event::new("timeout", &()).key("8").not_before(SystemTime::now() + DAY);
@@ -104,14 +104,27 @@ async fn erasing_a_message_clears_the_kept_events_that_it_has_caused() {
     let service = shop.keeping().on("paid", place).on("placed", book).on("placed", ship);
     let publisher = Inbox::new(&shop.pool, "shop").topics_or(&["placed"], InMemory::new());
     shop.run(service.publish_to(publisher), async || {
-        shop.send("paid", ["m-1", "m-10"], "Elm St").await;
-        until("the events", async || shop.count(PAYLOADS).await == 4).await;
+        shop.send("paid", ["m-1", "m-10", "7/paid"], "Elm St").await;
+        until("the events", async || shop.count(PAYLOADS).await == 6).await;
         shop.drain().await;
         until("an empty outbox", async || shop.count("outbox").await == 0).await;
     })
     .await;
 
-    let erased = shop.json("erase m-1 --yes").await;
-    assert_eq!(erased["erased"]["finished message"], 2);
+    let erased = shop.json("erase m-1 7 --yes").await;
+    assert_eq!(erased["erased"]["finished message"], 4);
     assert_eq!(shop.count(&format!("{PAYLOADS} AND message_type = 'placed'")).await, 1);
+}
+
+#[tokio::test]
+async fn an_ordering_key_with_over_a_thousand_messages_is_erased() {
+    let shop = Shop::new().await;
+    let ids = (0..1100).map(|number| format!("7/{number}"));
+    shop.run(shop.service().ignore("viewed"), async || {
+        shop.finish("viewed", ids, "Elm St").await;
+    })
+    .await;
+
+    let erased = shop.json("erase 7 --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 1100 }));
 }

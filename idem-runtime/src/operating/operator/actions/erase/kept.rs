@@ -1,12 +1,12 @@
 //! Finds the finished messages of an erasure, which say under which other keys their data is stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::letters::{has_header, has_id};
-use crate::backend::syntax::{Syntax, one_of};
+use crate::backend::syntax::{Syntax, any_of, one_of};
 use crate::error::Error;
 use crate::event::headers::{CAUSATION_ID, EVENT_KEY, from_key};
 use crate::features::dead_letters::queries::select;
@@ -19,9 +19,9 @@ use crate::features::finished::table::FinishedMessages;
 pub(super) struct KeptMessages {
     /// The messages that have one of the keys as their id, their ordering key or a handler's key.
     named: Vec<Finished>,
-    /// The digests of the messages that have one of the keys as their causation id.
+    /// The digests of the messages that have one of the [`causes`](Self::causes) as their causation id.
     caused: Vec<String>,
-    /// Those of the keys that are the ordering key of a kept message.
+    /// The keys that may be ordering keys, which is all of them unless they are one handler's.
     ordering_keys: Vec<String>,
 }
 
@@ -47,24 +47,24 @@ impl KeptMessages {
             None => format!("{DIGESTS} {ids} UNION {DIGESTS} {hashes}"),
         };
         let digests = select(pool, &query, |row| row.text(0)).await?;
-        let named = FinishedMessages::new(pool).read(&digests, 0).await?;
+        let mut kept = Self {
+            named: FinishedMessages::new(pool).read(&digests, 0).await?,
+            ..Self::default()
+        };
+        if consumer.is_none() {
+            kept.ordering_keys = keys.iter().map(|key| (*key).to_owned()).collect();
+        }
 
         // No index has the causation id, so this reads the whole table.
-        let causes: Vec<String> = keys.iter().map(|key| is_caused_by(sql, key)).collect();
-        let query = format!("{DIGESTS} is_whole = 1 AND ({})", causes.join(" OR "));
-        let caused = select(pool, &query, |row| row.text(0)).await?;
+        let conditions: Vec<String> = kept.causes(keys).iter().map(|id| is_caused_by(sql, id)).collect();
+        let query = format!("{DIGESTS} is_whole = 1 AND {}", any_of(&conditions));
+        kept.caused = select(pool, &query, |row| row.text(0)).await?;
+        Ok(kept)
+    }
 
-        let orders = |key: &&&str| {
-            named
-                .iter()
-                .any(|message| message.key.as_deref() == Some(key.as_bytes()))
-        };
-        let ordering_keys = keys.iter().filter(orders).map(|key| (*key).to_owned()).collect();
-        Ok(Self {
-            named,
-            caused,
-            ordering_keys,
-        })
+    /// Returns the causation ids of the messages' events: the keys, and the ids of the messages that have them.
+    pub(super) fn causes<'a>(&'a self, keys: &[&'a str]) -> BTreeSet<&'a str> {
+        keys.iter().copied().chain(self.ids()).collect()
     }
 
     pub(super) fn digests(&self) -> impl Iterator<Item = &String> {

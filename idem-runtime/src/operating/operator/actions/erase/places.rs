@@ -7,7 +7,7 @@ use crate::backend::Backend;
 use crate::backend::ledger::{UNDONE, UNSETTLED};
 use crate::backend::letters::has_id;
 use crate::backend::query::{QueryResult, Row};
-use crate::backend::syntax::{Syntax, one_of};
+use crate::backend::syntax::{Syntax, any_of, one_of};
 use crate::error::Error;
 use crate::event::headers::{CAUSATION_ID, from_key};
 use crate::event::id::EventId;
@@ -59,7 +59,7 @@ impl Place {
         let stored = stored_forms(key);
         let is_stored = one_of("message_id", stored.iter().map(|form| sql.text(form)));
         match self.table {
-            "idem_outbox_sent" => events(sql, &[key]),
+            "idem_outbox_sent" => events(sql, &[key], [key]),
             "idem_finished" => format!(
                 "key_hash = {} OR {} OR digest IN (SELECT digest FROM idem_finished WHERE {is_stored})",
                 hash_of_key(key.as_bytes()),
@@ -160,21 +160,22 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
     }
 }
 
-/// Builds the SQL condition for the events that have one of the keys as their key, their id or their causation id.
-fn events(sql: &Syntax, keys: &[&str]) -> String {
+/// Builds the SQL condition for the events that have one of the keys as their key or their id, or that have one of these
+/// causation ids.
+fn events<'a>(sql: &Syntax, keys: &[&str], causes: impl IntoIterator<Item = &'a str>) -> String {
     let ids = keys.iter().filter_map(|key| key.parse::<EventId>().ok());
     let mut conditions = vec![
         one_of("id", ids.map(|id| format!("'{id}'"))),
         one_of("aggregateid", keys.iter().map(|key| sql.text(key))),
     ];
-    for key in keys {
+    for cause in causes {
         let header = sql.text(&format!(
             "\"{CAUSATION_ID}\":{}",
-            serde_json::Value::from(from_key(key))
+            serde_json::Value::from(from_key(cause))
         ));
         conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
     }
-    format!("({}) AND position > 0", conditions.join(" OR "))
+    format!("{} AND position > 0", any_of(&conditions))
 }
 
 /// The three forms in which a key may be stored: plain, as a business key (`|key`), and as an HTTP request's reservation (`key|`),
@@ -287,7 +288,7 @@ impl Search {
         let mut conditions: Vec<String> = ids.chain([wanted.has_key()]).collect();
         conditions.extend(wanted.kept.keyless_letters(DB::SYNTAX));
         conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
-        let letters = wanted.restrict_to_consumer(&conditions.join(" OR "));
+        let letters = wanted.restrict_to_consumer(&any_of(&conditions));
 
         // No index has the business key, so read the table once now. The erasure's own statements then only look at
         // the letters that were found, and at newer ones.
@@ -356,10 +357,7 @@ impl Search {
             let mut conditions = vec![one_of("message_id", ids.map(|id| DB::SYNTAX.text(id)))];
             conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
             self.unfinished.push(BlockerQuery {
-                select: format!(
-                    "SELECT id FROM idem_inbox WHERE {} ORDER BY id",
-                    conditions.join(" OR ")
-                ),
+                select: format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", any_of(&conditions)),
                 name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
             });
         }
@@ -383,14 +381,12 @@ impl Search {
         // Touch `outbox` only if idem's table of sent events exists too. Without it, `outbox` may belong to another
         // program.
         if wanted.exists("idem_outbox_sent").await? {
+            let events = events(DB::SYNTAX, wanted.keys, wanted.kept.causes(wanted.keys));
             self.unfinished.push(BlockerQuery {
-                select: format!(
-                    "SELECT position FROM outbox WHERE {} ORDER BY position",
-                    events(DB::SYNTAX, wanted.keys)
-                ),
+                select: format!("SELECT position FROM outbox WHERE {events} ORDER BY position"),
                 name: |row| Ok(format!("the unsent event at position {}", row.number(0)?)),
             });
-            self.add("sent event", "idem_outbox_sent", events(DB::SYNTAX, wanted.keys), None);
+            self.add("sent event", "idem_outbox_sent", events, None);
         }
         Ok(())
     }
