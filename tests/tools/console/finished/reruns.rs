@@ -334,3 +334,32 @@ async fn p13_pause_rerun_settle_and_resume_calls_only_the_named_effect_again() {
     assert_eq!(labels.len(), 3);
     assert_ne!(labels[1], labels[2]);
 }
+
+#[tokio::test]
+async fn p13_settling_a_period_as_undone_names_the_calls_that_it_cannot_undo_yet() {
+    let shop = Shop::new().await;
+    shop.run(shop.keeping().on("paid", send_parcel), async || {
+        shop.finish("paid", ["m-1"], "order-1").await;
+        let until = shop.now().await;
+        shop.finish("paid", ["m-2"], "order-2").await;
+        shop.finish("paid", ["m-3"], "order-3").await;
+        shop.idem("pause --handler parcels").await.done();
+        shop.idem(&format!("rerun parcels --since 1h --until {until} --yes"))
+            .await
+            .done();
+        // The third message is now as it would be just after its call, if its body had failed.
+        shop.execute("DELETE FROM processed_messages WHERE message_id = 'order-3'")
+            .await;
+        shop.execute("UPDATE idem_effects SET ends_at = ends_at + 3600000 WHERE message_id = 'order-3'")
+            .await;
+
+        let settle = "effects settle --undone --handler parcels --effect label --since 1h --until now --yes";
+        let settled = shop.idem(settle).await;
+        has(
+            &settled.stdout,
+            &["settled 1 call", "`idem rerun`", "has only just ended"],
+        );
+        assert_eq!(settled.code, 1);
+    })
+    .await;
+}

@@ -1,8 +1,10 @@
 //! `idem effects settle --handler` settles many calls of one handler, as not done or as undone.
 
+use std::fmt::Display;
+
 use idem::Backend;
 use idem::effects::{EffectKey, Filter, Ledger, Status};
-use idem::operator::{ActionError, Objection, Settlement, SettlementPlan};
+use idem::operator::{ActionError, Settlement, SettlementPlan};
 use idem::replicas::Replicas;
 use serde::Serialize;
 
@@ -18,6 +20,18 @@ pub(super) const RIGHTS: &str = "SELECT and UPDATE on idem_effects and idem_dead
 
 /// The most calls that one command shows and settles.
 const MOST: u32 = 1000;
+
+/// The statuses of a period's calls that have reached the provider but cannot be undone yet, each with what to do.
+const NOT_YET: [(Status, &str); 2] = [
+    (
+        Status::InFlight,
+        "it is under way, or has only just ended; repeat this once the effect's timeout has passed",
+    ),
+    (
+        Status::Applied,
+        "its message is processed, perhaps after the period; queue that message with `idem rerun` first",
+    ),
+];
 
 #[derive(Default, Serialize)]
 struct Document {
@@ -38,10 +52,10 @@ struct Skipped {
 }
 
 impl Document {
-    fn skip(&mut self, key: EffectKey, objection: &Objection) {
+    fn skip(&mut self, key: EffectKey, reason: impl Display) {
         self.skipped.push(Skipped {
             key: key.to_string(),
-            reason: objection.to_string(),
+            reason: reason.to_string(),
         });
     }
 
@@ -82,13 +96,22 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     let actions = actions(database);
     let explain = explain(database.explain(RIGHTS), &[]);
     let (filter, settlement) = selection(database, args).await?;
-    let entries = Ledger::new(&database.pool).list(&filter, MOST).await;
-    let entries = entries.map_err(database.explain(RIGHTS))?;
+    let ledger = Ledger::new(&database.pool);
+    let entries = ledger.list(&filter, MOST).await.map_err(database.explain(RIGHTS))?;
     let mut document = Document {
         dry_run: args.dry_run,
         has_more: entries.len() == MOST as usize,
         ..Document::default()
     };
+
+    if settlement == Settlement::Undone {
+        for (status, reason) in NOT_YET {
+            let others = ledger.list(&filter.clone().status(status), MOST).await;
+            for entry in others.map_err(database.explain(RIGHTS))? {
+                document.skip(entry.key, reason);
+            }
+        }
+    }
 
     let mut plans = Vec::new();
     for entry in entries {
@@ -99,12 +122,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
         }
     }
     if plans.is_empty() {
-        let mut text = format!("no call was settled{}", document.notes());
-        if settlement == Settlement::Undone {
-            text += &action::note(
-                "a processed message's effect can only be undone once `idem rerun` has queued that message",
-            );
-        }
+        let text = format!("no call was settled{}", document.notes());
         return Ok(Report::new(text, &document)?.yes_if(false));
     }
 
