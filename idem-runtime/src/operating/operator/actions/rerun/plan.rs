@@ -141,6 +141,8 @@ impl RerunPlan {
             "Newer messages with the same ordering keys have already run, and these come after them.".to_owned(),
             "An effect that is done keeps its result, and is not called again.".to_owned(),
             "Events and jobs with derived ids keep them, so receivers that have had them skip them.".to_owned(),
+            "A job that these messages have sent, and that was cancelled, is sent again.".to_owned(),
+            "The claims are removed for good, even if you drop the queued messages.".to_owned(),
         ];
         if self.is_paused {
             sentences.push("The handler is paused, so the messages wait in the inbox until you resume it.".to_owned());
