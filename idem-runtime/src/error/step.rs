@@ -70,6 +70,10 @@ impl Step {
             Step::Publish | Step::Outbox if is_missing => "; `Outbox::migrate` creates the tables",
             Step::Inbox if is_missing => "; `idem migrate --inbox` creates the table",
             Step::Finished if is_missing => "; `idem migrate --finished` creates the table",
+            Step::Finished if refusal == Some(Refusal::NotAllowed) => {
+                "; run `idem migrate --finished` as the tables' owner, and grant SELECT, INSERT, UPDATE and DELETE on \
+                 `idem_finished` to this user"
+            }
             Step::Replicas | Step::Declarations if is_missing => "; `idem migrate --letters` creates the tables",
             Step::Publish | Step::Outbox | Step::Inbox if codes::is_busy(error) => {
                 "; SQLite has one writer at a time, and a transaction that has already read cannot wait for its turn: \

@@ -59,6 +59,9 @@ async fn p17_orders_are_handled_once_while_two_releases_run_on_rabbitmq_without_
         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO restricted;
         GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO restricted";
     let world = World::start(Broker::Rabbit(RabbitMq::start()), RELEASED.clone()).await;
+    // Today's shop keeps its finished messages, so the owner adds that table.
+    let finished = idem::internal::FinishedMessages::new(&world.pool);
+    finished.migrate().await.unwrap();
     sqlx::raw_sql(USER).execute(&world.pool).await.unwrap();
     let restricted = Program {
         user: "restricted",
