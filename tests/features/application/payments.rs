@@ -431,11 +431,17 @@ async fn p13_a_retry_after_the_providers_key_expired_fails_until_an_operator_res
 }
 
 #[tokio::test]
-async fn an_operator_can_mark_a_requests_unanswered_provider_call_as_not_done() {
-    let (world, _app, api) = start().await;
+async fn an_operator_can_mark_a_requests_unanswered_provider_call_as_not_done_after_its_timeout() {
+    let (world, mut app, api) = start().await;
     lose_an_answer(&world, &api).await;
     let actions = Actions::new(&world.pool, "a test");
-    let plan = actions.plan_settlement(open_calls(&world).await[0].key).await.unwrap();
+    let key = open_calls(&world).await[0].key;
+    let early = actions.plan_settlement(key).await.unwrap();
+    let objection = early.check(&Settlement::NotDone).unwrap_err().to_string();
+    assert!(objection.contains("timeout"), "{objection}");
+
+    app.advance(HOUR).await;
+    let plan = actions.plan_settlement(key).await.unwrap();
     actions.apply_settlement(&plan, &Settlement::NotDone).await.unwrap();
     assert_eq!(open_calls(&world).await, []);
 }
