@@ -18,6 +18,7 @@ use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
 use idem::failures::{self, Letter, On};
 use idem::inbox::Queue;
+use idem::internal::FinishedMessages;
 use idem::internal::{NewRow, test_support};
 use idem::outbox::{self, Outgoing, Publisher};
 use idem::{Backend, DeadLetters, Event, Outbox, Received};
@@ -151,6 +152,9 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         require("create its tables", DeadLetters::new(&pool).migrate().await);
         require("create its tables", Outbox::new(&pool).migrate().await);
         require("create its tables", Queue::new(&pool, "").migrate().await);
+        if settings.keeps_finished.is_some() {
+            require("create its tables", FinishedMessages::new(&pool).migrate().await);
+        }
 
         // Remember each consumer's in-memory broker. The service is built anew for each run, and has to get the same
         // ones.
