@@ -7,8 +7,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
+use idem::Backend;
+use idem::internal::has_one_writer;
 use parking_lot::Mutex;
-use sqlx::{Database, Pool};
+use sqlx::Pool;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 /// A consumer, a scope and a key. Requests to an `endpoint` route have their scope inside the key, and leave the scope
@@ -26,15 +28,10 @@ pub(crate) struct Running {
     transactions: Arc<Semaphore>,
 }
 
-/// Whether the database runs one writing transaction at a time.
-pub(crate) fn has_one_writer<DB: Database>() -> bool {
-    DB::NAME == "SQLite"
-}
-
 impl Running {
     /// Returns the `Running` that all requests on this pool share, and creates it on first use. Its limit on
     /// transactions leaves a quarter of the pool's connections free, or is one on SQLite.
-    pub(crate) fn on<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
+    pub(crate) fn on<DB: Backend>(pool: &Pool<DB>) -> Arc<Self> {
         let size = pool.options().get_max_connections() as usize;
         let transactions = if has_one_writer::<DB>() {
             1

@@ -4,15 +4,14 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::Request;
 use axum::http::{header, request::Parts};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use idem::internal::Deadline;
-use idem::{Backend, Claimed, Delivery, InFlight};
+use idem::internal::{Deadline, wait_for_claim};
+use idem::{Backend, Claimed, Delivery};
 use tokio::sync::OwnedSemaphorePermit;
 use tower::{Layer, Service};
 
@@ -22,7 +21,6 @@ use crate::layer::IdempotencyLayer;
 use crate::nesting::{self, Nesting};
 use crate::problem::Problem;
 use crate::response::StoredResponse;
-use crate::running::has_one_writer;
 use crate::transaction::OpenTransaction;
 use crate::{body, detach, key};
 
@@ -124,22 +122,12 @@ async fn answer_once<DB: Backend>(
     let custom = layer.fingerprint.as_ref().map(|custom| custom(&head, &body));
     let meaning = Meaning::new(&head, &body, custom.transpose()?.as_deref());
 
-    // Failing at once would refuse a new key while another one is being processed: on SQLite always, and on MariaDB if
-    // a page split has extended the other key's lock to the gap beside it.
-    let in_flight = if has_one_writer::<DB>() {
-        InFlight::Wait
-    } else if DB::NAME == "MySQL" {
-        InFlight::Within(Duration::from_millis(250))
-    } else {
-        InFlight::Fail
-    };
-
     // `(scope, key)` is stored in users' databases. Never change its form, or repeats of earlier requests would no
     // longer be recognized.
     let delivery = Delivery::of(layer.consumer, (&scope, &key))
         .fingerprint(fingerprint::exact(&head, &body))
         .comparing(&meaning)
-        .in_flight(in_flight)
+        .in_flight(wait_for_claim::<DB>())
         .replaying();
 
     // Wait in memory, without a connection, for this key's lock (the turn) and for a permit to use the pool. `turn`

@@ -12,3 +12,27 @@ pub(crate) mod exchange;
 pub(crate) mod gate;
 pub(crate) mod keys;
 pub(crate) mod source;
+
+use std::time::Duration;
+
+use crate::backend::Backend;
+use crate::backend::options::InFlight;
+
+/// Whether the database runs one writing transaction at a time.
+#[must_use]
+pub const fn has_one_writer<DB: Backend>() -> bool {
+    DB::SYNTAX.is_embedded
+}
+
+/// How long a request waits for its key's claim. Failing at once would refuse a new key while another one is being
+/// processed: on SQLite always, and on MariaDB if a page split has extended the other key's lock to the gap beside it.
+#[must_use]
+pub const fn wait_for_claim<DB: Backend>() -> InFlight {
+    if has_one_writer::<DB>() {
+        InFlight::Wait
+    } else if DB::INBOX.locks_gaps {
+        InFlight::Within(Duration::from_millis(250))
+    } else {
+        InFlight::Fail
+    }
+}
