@@ -147,7 +147,10 @@ impl PoolState {
         *self.shortcut_refused.lock() = None;
         #[cfg(feature = "outbox")]
         self.notification_failed.lock().take();
+        #[cfg(feature = "outbox")]
+        self.has_last_notification_failed.store(false, Relaxed);
         *self.may_prepare.lock() = None;
+        self.is_checked_for_poolers.store(false, Relaxed);
         self.known_stores.lock().clear();
     }
 }
