@@ -22,6 +22,7 @@ pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod route;
 pub(crate) mod schema;
+pub(crate) mod script;
 pub(crate) mod shortcut;
 pub(crate) mod side_queries;
 pub(crate) mod statement;

@@ -10,6 +10,7 @@
 //! locked, and a settlement or a wake-up that was skipped is repeated.
 
 use crate::backend::query::Query;
+use crate::backend::script::Script;
 
 /// What the inbox needs from a database.
 pub trait InboxQueries: Query {
@@ -54,8 +55,8 @@ pub struct InboxSql {
 }
 
 /// Wraps a query in a transaction of its own, in which the planner uses the indexes.
-pub(crate) fn indexed<DB: InboxQueries>(select: &str) -> String {
-    (DB::SYNTAX.committed)(&[DB::INBOX.by_index, select].concat())
+pub(crate) fn indexed<DB: InboxQueries>(select: &str) -> Script {
+    Script::committed([DB::INBOX.by_index, select].concat())
 }
 
 /// Lists the distinct values of `queue`, or those of `handler` under a condition that names one queue. Each value costs
@@ -76,7 +77,7 @@ pub(crate) async fn names<DB: InboxQueries>(
             return Ok(names);
         };
         let name = row.text(0)?;
-        bound = format!("> {}", DB::SYNTAX.text(&name));
+        bound = format!("> {}", DB::SYNTAX.literal(&name));
         names.push(name);
     }
 }

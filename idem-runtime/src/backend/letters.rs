@@ -35,8 +35,8 @@ pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
     };
     format!(
         "UPDATE idem_dead_letters SET headers = {headers} WHERE consumer = {} AND {column} = {} AND NOT ({})",
-        sql.text(consumer),
-        sql.text(key),
+        sql.literal(consumer),
+        sql.literal(key),
         (sql.headers.contains)("headers", &format!("'{WENT_ON}'")),
     )
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::backend::script::Script;
 use crate::backend::transactions::Transactions;
 
 /// How a database identifies its transactions and its server. The defaults suit one that runs inside this process.
@@ -16,7 +17,7 @@ pub trait Probe: Transactions {
 
     /// Returns a query that counts this user's sessions whose current statement has run for at least this long, and
     /// which may be writing or waiting to write. `None` for a database without sessions.
-    fn count_stuck_sessions(_age: Duration) -> Option<String> {
+    fn count_stuck_sessions(_age: Duration) -> Option<Script> {
         None
     }
 

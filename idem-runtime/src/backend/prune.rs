@@ -160,8 +160,8 @@ impl Bounds {
         if self.has_inbox {
             // Turn the key back into an id: a key escapes these two characters, and an id does not.
             let id = ["|", "\\"].iter().fold(key.to_owned(), |id, character| {
-                let escaped = sql.text(&format!("\\{character}"));
-                format!("replace({id}, {escaped}, {})", sql.text(character))
+                let escaped = sql.literal(&format!("\\{character}"));
+                format!("replace({id}, {escaped}, {})", sql.literal(character))
             });
             // Count the matching rows, because with NOT EXISTS or a LIMIT, a planner might scan the inbox instead of
             // using its index.

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use sqlx::{Database, Pool};
 
-use crate::backend::statement::Statement;
+use crate::backend::script::Script;
 use crate::backend::syntax::Syntax;
 
 /// How a database runs the statements that are written once for all.
@@ -11,32 +11,17 @@ pub trait Query: Database {
     /// How the database spells those statements.
     const SYNTAX: &Syntax;
 
-    /// Runs the statements in one packet, and stops at the first that fails. Statements that have values must run in an open
-    /// transaction, or be wrapped by [`committed`](Syntax::committed).
-    fn query(conn: &mut Self::Connection, sql: impl Into<Statement>) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
-        Self::query_all(conn, sql.into())
+    /// Runs a script, or a statement in the connection's current transaction.
+    fn query(conn: &mut Self::Connection, script: impl Into<Script>) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Self::send(conn, script.into())
     }
 
     /// Implements [`query`](Self::query).
-    fn query_all(conn: &mut Self::Connection, sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
+    fn send(conn: &mut Self::Connection, script: Script) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
 
-    /// Runs a single statement, with its values as its own parameters.
-    fn run_bound(conn: &mut Self::Connection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
-        Self::query_all(conn, statement)
-    }
-
-    /// Whether [`commit_write`](Self::commit_write) can take a single round trip on this connection of the pool.
-    fn writes_at_once(_: &Self::Connection, _: &Pool<Self>) -> bool {
+    /// Whether statements [may be prepared](Script::may_prepare) outside a transaction, on this connection of the pool.
+    fn may_prepare(_: &Self::Connection, _: &Pool<Self>) -> bool {
         false
-    }
-
-    /// Runs and commits a single write, which must be safe to repeat. `pool` is the connection's, if statements may be prepared.
-    fn commit_write(
-        conn: &mut Self::Connection,
-        statement: Statement,
-        _pool: Option<Pool<Self>>,
-    ) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
-        Self::query_all(conn, statement.wrap(Self::SYNTAX.committed))
     }
 }
 
@@ -72,5 +57,10 @@ pub(crate) trait Row: Send + Sync {
 impl QueryResult {
     pub(crate) fn add_row(&mut self, row: impl Row + 'static) {
         self.rows.push(Box::new(row));
+    }
+
+    pub(crate) fn append(&mut self, other: Self) {
+        self.rows.extend(other.rows);
+        self.changed += other.changed;
     }
 }

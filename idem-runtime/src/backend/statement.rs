@@ -88,6 +88,7 @@ impl Values {
             text,
             values: self.0,
             is_fixed: false,
+            is_insert: false,
         }
     }
 
@@ -95,6 +96,15 @@ impl Values {
     pub(crate) fn fixed_statement(self, text: String) -> Statement {
         Statement {
             is_fixed: true,
+            ..self.statement(text)
+        }
+    }
+
+    /// Completes an [insert](Statement::is_insert).
+    pub(crate) fn insert(self, text: String, is_fixed: bool) -> Statement {
+        Statement {
+            is_fixed,
+            is_insert: true,
             ..self.statement(text)
         }
     }
@@ -109,22 +119,24 @@ fn reference(index: usize) -> String {
 pub struct Statement {
     pub(crate) text: String,
     pub(crate) values: Vec<Value>,
+    /// Whether the text is one of a few, so that it may stay prepared. To commit by itself, a write needs a [guard](Value::Guard).
     pub(crate) is_fixed: bool,
+    /// Whether this is a single INSERT of new rows, which may be many or large.
+    pub(crate) is_insert: bool,
 }
 
 impl Statement {
     /// Puts the statements behind each other.
     pub(crate) fn join(statements: impl IntoIterator<Item: Into<Self>>) -> Self {
-        let mut all = Values::default().fixed_statement(String::new());
+        let mut statements = statements.into_iter().map(Into::into);
+        let mut all: Self = statements.next().unwrap_or_default();
         for statement in statements {
-            let statement: Self = statement.into();
-            if !all.text.is_empty() {
-                all.text.push_str("; ");
-            }
+            all.text.push_str("; ");
             let offset = all.values.len();
             all.text += &replace_references(&statement.text, |index| reference(offset + index));
             all.values.extend(statement.values);
             all.is_fixed &= statement.is_fixed;
+            all.is_insert = false;
         }
         all
     }
@@ -150,7 +162,9 @@ impl Statement {
         let mut indexes = Vec::new();
         let mut uses = vec![0_usize; self.values.len()];
         let text = replace_references(&self.text, |index| match self.values.get(index) {
-            None | Some(Value::Guard) => "1 = 1",
+            Some(Value::Guard) => "1 = 1",
+            // The server refuses the statement.
+            None => "",
             Some(_) => {
                 indexes.push(index);
                 uses[index] += 1;
@@ -194,10 +208,9 @@ impl From<&Self> for Statement {
     }
 }
 
-/// Whether this text refers to any value.
-#[cfg(feature = "postgres")]
-pub(crate) fn has_references(text: &str) -> bool {
-    text.contains(MARK)
+/// The error for a value that cannot be sent in the way that its statement is.
+pub(crate) fn unsupported() -> sqlx::Error {
+    sqlx::Error::Encode("this statement cannot have such a value; this is a bug in idem".into())
 }
 
 /// Replaces each reference with what `replace` returns for its index.
@@ -206,12 +219,9 @@ pub(crate) fn replace_references<T: std::fmt::Display>(text: &str, mut replace: 
     let mut parts = text.split(MARK);
     while let Some(part) = parts.next() {
         replaced.push_str(part);
-        let Some(index) = parts.next() else { break };
-        // Keep a pair of NULs without an index, which a database may use as a marker of its own.
-        let _ = match index.parse() {
-            Ok(index) => write!(replaced, "{}", replace(index)),
-            Err(_) => write!(replaced, "{MARK}{index}{MARK}"),
-        };
+        if let Some(index) = parts.next() {
+            let _ = write!(replaced, "{}", replace(index.parse().unwrap_or(usize::MAX)));
+        }
     }
     replaced
 }

@@ -36,14 +36,12 @@ pub struct Syntax {
     pub(crate) or_update: fn(key: &str) -> String,
     /// Makes an INSERT or UPDATE of at most one row return that row, which the condition `row` finds.
     pub(crate) returning: fn(columns: &str, table: &str, row: &str) -> String,
-    /// Wraps queries, so that they use no old snapshot and leave no transaction open, even with `autocommit` off.
-    pub(crate) reading: fn(&str) -> String,
-    /// Wraps a statement in a transaction of its own, whatever the session's defaults are. It uses READ COMMITTED,
-    /// which takes no gap locks and has no serialization failures.
-    pub(crate) committed: fn(&str) -> String,
-    /// Builds the statements of the [idle loops' poll](crate::features::background::poll), in as few bytes as possible. `writes`
-    /// is empty, or has statements that each end with a semicolon.
-    pub(crate) poll: fn(writes: &str, select: &str) -> String,
+    /// What precedes the statements of the [idle loops' poll](crate::features::background::poll), so that the planner uses
+    /// the indexes.
+    pub(crate) before_poll: &'static str,
+    /// What joins queries that have the same columns. Where statements are prepared, it makes them a single one.
+    #[cfg(feature = "effects")]
+    pub(crate) union: &'static str,
     /// Begins a transaction that only reads.
     #[cfg(feature = "effects")]
     pub(crate) begin_reading: &'static str,
@@ -59,7 +57,7 @@ pub struct Syntax {
     pub(crate) count_changes: Option<&'static str>,
     /// How the side tables are created and found.
     pub(crate) tables: &'static crate::backend::tables::syntax::TableSyntax,
-    /// Whether [`committed`](Self::committed) opens a transaction, which a failed statement leaves open.
+    /// Whether a [script](crate::backend::script) may open a transaction, which a failed statement leaves open.
     pub(crate) opens_transaction: bool,
     /// The statement that configures one of the library's own transactions. `None` if the session's defaults are
     /// suitable.
@@ -125,18 +123,14 @@ impl ByKey {
 }
 
 impl Syntax {
-    /// Quotes a key, an id or a name as an SQL constant. A NUL, which PostgreSQL cannot store, is replaced.
-    pub(crate) fn text(&self, text: &str) -> String {
+    /// Quotes a key, an id or a name as an SQL constant, which logs will show. A NUL, which PostgreSQL cannot store,
+    /// is replaced.
+    pub(crate) fn literal(&self, text: &str) -> String {
         (self.quote)(&storable(text))
     }
 
-    pub(crate) fn text_or_null(&self, text: Option<&str>) -> String {
-        or_null(text.map(|text| self.text(text)))
-    }
-
-    /// Adds whatever is needed so that these queries leave no transaction open.
-    pub(crate) fn read(&self, queries: &str) -> String {
-        (self.reading)(queries)
+    pub(crate) fn literal_or_null(&self, text: Option<&str>) -> String {
+        or_null(text.map(|text| self.literal(text)))
     }
 }
 
@@ -193,7 +187,7 @@ impl Conditions {
     /// Joins all conditions and `last` with AND.
     pub(crate) fn with(&self, sql: &Syntax, last: String) -> String {
         let texts = self.texts.iter();
-        let texts = texts.map(|(column, text)| format!("{column} = {}", sql.text(text)));
+        let texts = texts.map(|(column, text)| format!("{column} = {}", sql.literal(text)));
         let all: Vec<String> = self.plain.iter().cloned().chain(texts).chain([last]).collect();
         all.join(" AND ")
     }

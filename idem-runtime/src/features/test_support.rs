@@ -44,7 +44,7 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
              AND (state <> 'outage' OR owner <> 0 OR due_at > {now} OR NOT EXISTS (SELECT 1 FROM idem_inbox AS p \
                WHERE p.queue = i.queue AND p.handler = i.handler AND p.id <> i.id AND p.state = 'outage' \
                  AND p.owner = 0 AND p.due_at > {now}))",
-            one_of("queue", queues.iter().map(|queue| sql.text(queue)))
+            one_of("queue", queues.iter().map(|queue| sql.literal(queue)))
         ));
     }
 
@@ -106,9 +106,9 @@ pub async fn retry_now<DB: Backend>(pool: &Pool<DB>, handler: &str, id: &str) ->
     let update = format!(
         "UPDATE idem_inbox SET due_at = {} WHERE message_id = {} AND handler IN ({}, {}) AND owner = 0 AND due_at IS NOT NULL",
         sql.now,
-        sql.text(id),
-        sql.text(handler),
-        sql.text(""),
+        sql.literal(id),
+        sql.literal(handler),
+        sql.literal(""),
     );
     autonomous::run_on(pool, &update).await.map(drop)
 }

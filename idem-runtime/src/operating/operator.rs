@@ -33,6 +33,7 @@ use crate::backend::Backend;
 use crate::backend::operations::Size;
 pub use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::backend::query::Row;
+use crate::backend::script::Script;
 use crate::backend::syntax::one_of;
 #[cfg(all(feature = "effects", feature = "outbox"))]
 pub use crate::features::finished::{
@@ -199,7 +200,7 @@ impl<DB: Backend> Operator<DB> {
 
     /// Like [`find`](Self::find), for each of these keys in each of these consumers.
     pub async fn find_among(&self, table: Table, consumers: &[String], keys: &[String]) -> sqlx::Result<Vec<Claim>> {
-        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
+        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.literal(text)));
         let condition = format!("{} AND {}", among("consumer", consumers), among("message_id", keys));
         self.claims(table, &condition).await
     }
@@ -290,7 +291,7 @@ impl<DB: Backend> Operator<DB> {
     fn delete(claim: &Claim) -> String {
         let mut is_claim = Self::is_claim(&claim.consumer, &claim.key);
         if let Some(day) = &claim.day {
-            is_claim = format!("{is_claim} AND day = {}", DB::SYNTAX.text(day));
+            is_claim = format!("{is_claim} AND day = {}", DB::SYNTAX.literal(day));
         }
         format!(
             "DELETE FROM {} WHERE {is_claim} AND NOT ({IS_GIVEN_UP})",
@@ -346,7 +347,7 @@ impl<DB: Backend> Operator<DB> {
 
     async fn rows(&self, select: &str) -> sqlx::Result<Vec<Box<dyn Row>>> {
         let mut conn = self.pool.acquire().await?;
-        Ok(DB::query(&mut conn, DB::SYNTAX.read(select)).await?.rows)
+        Ok(DB::query(&mut conn, Script::read(select)).await?.rows)
     }
 
     pub(crate) async fn row(&self, select: &str) -> sqlx::Result<Box<dyn Row>> {

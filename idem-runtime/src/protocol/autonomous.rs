@@ -1,12 +1,12 @@
 //! Runs the library's own short transactions, which happen before, after and between deliveries.
 
-use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Pool, SqlStr};
 
 use crate::backend::Backend;
 use crate::backend::ledger::LedgerSql;
 use crate::backend::options::Isolation;
 use crate::backend::query::QueryResult;
+use crate::backend::script::Script;
 use crate::backend::statement::Statement;
 use crate::backend::tables::SideTable;
 use crate::error::Error;
@@ -23,48 +23,27 @@ pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: impl Into<Statement>,
 ) -> Result<QueryResult, Error> {
-    send(guard, statement.into().wrap(DB::SYNTAX.committed)).await
+    send(guard, Script::committed(statement)).await
 }
 
-/// Runs SQL text that commits or rolls back its own transactions.
+/// Runs a script that begins and ends outside a transaction.
 pub(crate) async fn send<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
-    statements: impl Into<Statement>,
+    script: Script,
 ) -> Result<QueryResult, Error> {
-    send_or(guard, statements, Error::at_letters).await
+    send_or(guard, script, Error::at_letters).await
 }
 
 /// Converts a database error into the library's error.
 pub(crate) type ErrorMapper = fn(sqlx::Error) -> Error;
 
-/// Runs SQL text that commits or rolls back its own transactions, and converts a database error with `failed`.
+/// Like [`send`], but converts a database error with `failed`.
 pub(crate) async fn send_or<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
-    statements: impl Into<Statement>,
+    mut script: Script,
     failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
-    let statements = statements.into();
-    outside_transaction(guard, failed, |conn| DB::query_all(conn, statements)).await
-}
-
-/// Runs and commits a single write with parameters, on a connection of a pool.
-#[cfg(any(feature = "effects", feature = "outbox"))]
-pub(crate) async fn write<DB: Backend>(
-    guard: &mut ConnectionGuard<'_, DB>,
-    statement: Statement,
-    failed: ErrorMapper,
-) -> Result<(), Error> {
-    let pool = guard.pool().filter(|_| guard.persistent).cloned();
-    let written = outside_transaction(guard, failed, |conn| DB::commit_write(conn, statement, pool));
-    written.await.map(drop)
-}
-
-/// Runs work that begins and ends outside a transaction.
-pub(crate) async fn outside_transaction<DB: Backend>(
-    guard: &mut ConnectionGuard<'_, DB>,
-    failed: ErrorMapper,
-    work: impl FnOnce(&mut DB::Connection) -> BoxFuture<'_, sqlx::Result<QueryResult>>,
-) -> Result<QueryResult, Error> {
+    script.may_prepare = script.steps.iter().any(|step| step.statement.is_fixed) && guard.may_prepare();
     guard.update_depth().await;
     // These statements commit, so refuse a connection that still has an open transaction. Skip the check on a
     // connection that is set up to send BEGIN with its claim: sqlx counts a transaction there although none is open.
@@ -81,9 +60,9 @@ pub(crate) async fn outside_transaction<DB: Backend>(
     // connection's state is unknown, and the guard closes it. After the inner `Err`, the server has only refused a
     // statement, and the connection can be used again.
     let result = guard.run(|conn| async move {
-        match work(conn).await {
+        match DB::send(conn, script).await {
             Err(error @ sqlx::Error::Database(_)) => {
-                // The error has kept the text's own COMMIT from running, so roll back the transaction that it began.
+                // The error has kept the script's own COMMIT from running, so roll back the transaction that it began.
                 if DB::SYNTAX.opens_transaction && DB::run(conn, DB::END_EMPTY).await.is_err() {
                     return Err(error);
                 }
@@ -112,7 +91,7 @@ pub(crate) async fn run_on_or<DB: Backend>(
     failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
     let mut guard = ConnectionGuard::acquire(pool).await?;
-    send_or(&mut guard, statement.into().wrap(DB::SYNTAX.committed), failed).await
+    send_or(&mut guard, Script::committed(statement), failed).await
 }
 
 pub(crate) async fn exists<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, table: &SideTable) -> Result<bool, Error> {

@@ -386,11 +386,11 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     }
 
     /// Whether statements may stay prepared on this connection, so that a write by itself takes a single round trip.
-    pub(crate) fn writes_at_once(&self) -> bool {
+    pub(crate) fn may_prepare(&self) -> bool {
         let Some(pool) = self.pool() else {
             return false;
         };
-        self.persistent && DB::writes_at_once(self.connection_ref(), pool)
+        self.persistent && DB::may_prepare(self.connection_ref(), pool)
     }
 
     /// Gives the following statements a deadline, until the returned value is dropped. Has no effect unless the

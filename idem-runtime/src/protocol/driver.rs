@@ -317,7 +317,7 @@ pub(crate) async fn begin_outer<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     isolation: Option<Isolation>,
 ) -> Result<Nesting, Error> {
-    let persistent = guard.writes_at_once();
+    let persistent = guard.may_prepare();
     begin_outer_with(guard, DB::begin_outer(isolation), persistent).await
 }
 

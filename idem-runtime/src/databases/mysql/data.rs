@@ -24,9 +24,9 @@ static STAGE: LazyLock<String> = LazyLock::new(|| {
 
 /// Like [`query::query`], for statements that may contain users' data. That data is first sent as parameters into user
 /// variables, so that it never appears in the SQL text.
-pub(super) async fn query(conn: &mut MySqlConnection, statements: Statement) -> QueryResult {
+pub(super) async fn query(conn: &mut MySqlConnection, statements: &Statement) -> QueryResult {
     if !statements.has_data() {
-        return query::query(conn, pack(&statements).text).await;
+        return query::query(conn, pack(statements).text).await;
     }
     let nonce = next_nonce();
     let statements = match Box::pin(stage(conn, statements, nonce)).await {
@@ -57,9 +57,8 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: Statement) -> 
 /// Storing returns no result, so the caller must check a nonce before sending the returned statements. The caller must
 /// also check that the transaction is open only after this call, because a cluster may drop an error while the storing
 /// statement is prepared.
-pub(super) async fn stage(conn: &mut MySqlConnection, statements: Statement, nonce: u64) -> sqlx::Result<String> {
-    let packed = pack(&statements);
-    drop(statements);
+pub(super) async fn stage(conn: &mut MySqlConnection, statements: &Statement, nonce: u64) -> sqlx::Result<String> {
+    let packed = pack(statements);
 
     // Leave this statement prepared, as sqlx does by default, because closing it would delay the next statement.
     let mut query = sqlx::query(STAGE.as_str()).bind(nonce);
@@ -71,7 +70,7 @@ pub(super) async fn stage(conn: &mut MySqlConnection, statements: Statement, non
 }
 
 fn pack(statements: &Statement) -> Staged {
-    staging::pack(MySql::SYNTAX, &statements.text, &statements.values, SLOTS, read)
+    staging::pack(MySql::SYNTAX, statements, SLOTS, read)
 }
 
 /// Returns the SQL expression that reads one value from the user variable in which [`stage`] stored it.

@@ -31,7 +31,7 @@ impl Operations for MySql {
         within_last: |unit| format!("processed_at > CURRENT_TIMESTAMP(6) - INTERVAL 1 {unit}"),
         minutes_ago: |minutes| format!("CURRENT_TIMESTAMP(6) - INTERVAL {minutes} MINUTE"),
         time: |time| format!("FROM_UNIXTIME({} / 1000)", milliseconds(time)),
-        text: |text| Self::SYNTAX.text(text),
+        text: |text| Self::SYNTAX.literal(text),
         limit_wait: None,
         limit_waits: Some(|seconds| {
             format!("SET SESSION lock_wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = {seconds}")
@@ -64,7 +64,7 @@ impl Operations for MySql {
                        FROM processed_messages FORCE INDEX ({BY_TIME}) WHERE consumer = {}) AS ends",
                     Operator::<Self>::time("oldest"),
                     Operator::<Self>::time("newest"),
-                    Self::SYNTAX.text(&name)
+                    Self::SYNTAX.literal(&name)
                 );
                 let ends = operator.row(&ends).await?;
                 let within_last = Self::OPERATOR_SQL.within_last;

@@ -6,6 +6,7 @@ use sqlx::{MySql, MySqlConnection};
 
 use crate::backend::probe::{Fate, Interruption, Probe, ProbeResult, Session, TransactionId};
 use crate::backend::query::Query as _;
+use crate::backend::script::Script;
 use crate::databases::mysql::query::{constant, desynced};
 use crate::databases::mysql::tx_state::{SERVER_NAME, SERVER_RUN, TxState};
 
@@ -13,8 +14,8 @@ impl Probe for MySql {
     const STATEMENT_COUNTER: Option<&str> =
         Some("SELECT CAST(CONNECTION_ID() AS SIGNED); SHOW SESSION STATUS LIKE 'Questions'");
 
-    fn count_stuck_sessions(age: Duration) -> Option<String> {
-        Some((Self::SYNTAX.committed)(&format!(
+    fn count_stuck_sessions(age: Duration) -> Option<Script> {
+        Some(Script::committed(format!(
             "SELECT count(*) FROM information_schema.processlist WHERE user = SUBSTRING_INDEX(USER(), '@', 1) \
              AND command IN ('Query', 'Execute') AND id <> CONNECTION_ID() AND time >= {}",
             age.as_secs()
@@ -37,7 +38,7 @@ impl Probe for MySql {
         let is_same_server = format!("CAST(CONCAT_WS(' ', {SERVER_RUN}, {SERVER_NAME}) AS BINARY) = {server}");
 
         // Run this in a transaction, so that a proxy which splits reads from writes sends it to the primary.
-        let select = (Self::SYNTAX.committed)(&format!(
+        let select = Script::committed(format!(
             "SELECT {is_same_server}, \
                EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = {id} AND command <> 'Sleep'); \
              SHOW GLOBAL STATUS LIKE 'Uptime'"
@@ -71,7 +72,7 @@ impl Probe for MySql {
     ) -> sqlx::Result<Option<ProbeResult>> {
         let session = transaction.map_or(0, |(id, _)| id.number);
         // Run the probe in a transaction, so that a proxy which splits reads from writes sends it to the primary.
-        let select = (Self::SYNTAX.committed)(&format!(
+        let select = Script::committed(format!(
             "SELECT {SERVER_NAME}, EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = {session}); \
              SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'wsrep_cluster_size', 'wsrep_cluster_conf_id')"
         ));

@@ -24,6 +24,10 @@ pub(crate) struct QueryResult {
 }
 
 impl QueryResult {
+    pub(crate) fn has_failed_with(&self, number: u16) -> bool {
+        self.error.as_ref().is_some_and(|error| has_number(error, number))
+    }
+
     /// Returns the first row, and checks that it starts with `nonce`, the unique number that the first statement
     /// selects. Otherwise the result is left over from another query, and this fails.
     pub(crate) fn first(&self, nonce: u64) -> sqlx::Result<&MySqlRow> {

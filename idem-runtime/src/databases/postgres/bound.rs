@@ -9,7 +9,7 @@ use crate::backend::pool::PoolState;
 use crate::backend::query::QueryResult;
 #[cfg(feature = "outbox")]
 use crate::backend::statement::{Columns, Values};
-use crate::backend::statement::{Statement, Value, replace_references};
+use crate::backend::statement::{Statement, Value, replace_references, unsupported};
 use crate::databases::postgres::kept_session::KeptSession;
 use crate::databases::postgres::query::{BRIEF, BoundQuery, keeps_statements, run};
 
@@ -22,7 +22,7 @@ const MAY_COMMIT: &str = "current_setting('transaction_isolation') = 'read commi
 pub(super) async fn execute(conn: &mut PgConnection, statement: Statement) -> sqlx::Result<QueryResult> {
     let keeps = statement.is_fixed && keeps_statements(conn);
     let text = spell(&statement, "true");
-    fetch(conn, bind(text, statement.values).persistent(keeps)).await
+    fetch(conn, bind(text, statement.values)?.persistent(keeps)).await
 }
 
 /// Prepares and runs an [`insert`] if a transaction is open, and returns whether one was.
@@ -34,7 +34,7 @@ pub(super) async fn insert_if_open(conn: &mut PgConnection, insert: Statement) -
         THEN pg_catalog.txid_current() IS NULL ELSE true END)";
     let text = spell(&insert, HAS_ID);
     for _ in 0..2 {
-        let query = bind(text.clone(), &insert.values);
+        let query = bind(text.clone(), &insert.values)?;
         if fetch(conn, query).await?.changed > 0 {
             return Ok(true);
         }
@@ -44,7 +44,7 @@ pub(super) async fn insert_if_open(conn: &mut PgConnection, insert: Statement) -
 
 /// Whether a write may be prepared, and run outside a transaction. A pooler that loses prepared statements could send its
 /// Parse and its Bind to different sessions.
-pub(super) fn writes_at_once(conn: &PgConnection, pool: &PgPool) -> bool {
+pub(super) fn may_prepare(conn: &PgConnection, pool: &PgPool) -> bool {
     let state = PoolState::for_pool(pool);
     let is_safe = || state.is_checked_for_poolers.load(Relaxed) && !KeptSession::new(Some(pool)).is_abandoned();
     keeps_statements(conn) || is_safe()
@@ -55,13 +55,13 @@ pub(super) fn writes_at_once(conn: &PgConnection, pool: &PgPool) -> bool {
 /// If it can, it lets the write commit by itself, in one round trip, so that a frozen process holds no lock. The server
 /// takes the table's lock before [`MAY_COMMIT`] can bound that wait, so the write keeps its connection for as long as the table is
 /// locked. If its caller gives up, [`unanswered`](crate::protocol::unanswered) bounds the sessions that are left behind.
-pub(super) async fn write(conn: &mut PgConnection, statement: Statement, pool: Option<&PgPool>) -> sqlx::Result<()> {
-    if statement.is_fixed && pool.is_some_and(|pool| writes_at_once(conn, pool)) {
+pub(super) async fn write(conn: &mut PgConnection, statement: Statement, may_prepare: bool) -> sqlx::Result<()> {
+    if may_prepare {
         let text = format!(
             "WITH guard AS (SELECT {MAY_COMMIT} AS passes), change AS ({}) SELECT FROM guard WHERE passes",
             spell(&statement, "(SELECT passes FROM guard)")
         );
-        if !fetch(conn, bind(text, &statement.values)).await?.rows.is_empty() {
+        if !fetch(conn, bind(text, &statement.values)?).await?.rows.is_empty() {
             return Ok(());
         }
     }
@@ -81,7 +81,7 @@ pub(super) fn insert(into: &str, mut rows: Vec<Vec<Value>>, columns: Columns<'_>
         let row = rows.pop().unwrap_or_default();
         let references: Vec<String> = row.into_iter().map(|value| values.bind(value)).collect();
         let columns = columns(0, &references);
-        return values.fixed_statement(format!("INSERT INTO {into} SELECT {columns} WHERE {guard}"));
+        return values.insert(format!("INSERT INTO {into} SELECT {columns} WHERE {guard}"), true);
     }
 
     let first = rows.first().into_iter().flatten().enumerate();
@@ -94,17 +94,18 @@ pub(super) fn insert(into: &str, mut rows: Vec<Vec<Value>>, columns: Columns<'_>
     }
     let unnest = |(index, array)| format!("pg_catalog.unnest({}) AS c{index}", values.bind(Value::Column(array)));
     let arrays: Vec<String> = arrays.into_iter().enumerate().map(unnest).collect();
-    values.fixed_statement(format!(
-        "INSERT INTO {into} SELECT {} FROM (SELECT {}) AS rows WHERE {guard}",
-        columns(0, &references),
-        arrays.join(", ")
-    ))
+    let columns = columns(0, &references);
+    let arrays = arrays.join(", ");
+    let text = format!("INSERT INTO {into} SELECT {columns} FROM (SELECT {arrays}) AS rows WHERE {guard}");
+    values.insert(text, true)
 }
 
 /// Returns the statement's text with PostgreSQL's parameters, and with this condition as its guard.
 fn spell(statement: &Statement, guard: &str) -> String {
     replace_references(&statement.text, |index| match statement.values.get(index) {
-        None | Some(Value::Guard) => guard.to_owned(),
+        Some(Value::Guard) => guard.to_owned(),
+        // The server refuses the statement.
+        None => String::new(),
         Some(value) => read(value, &format!("${}", index + 1)),
     })
 }
@@ -115,41 +116,42 @@ fn read(value: &Value, from: &str) -> String {
     match value {
         Value::Key(_) => format!("pg_catalog.convert_from({from}, 'UTF8')::pg_catalog.cstring::pg_catalog.text"),
         Value::Text(_) => format!("pg_catalog.convert_from({from}, 'UTF8')"),
-        _ => from.to_owned(),
+        Value::Number(_) | Value::Bytes(_) | Value::Column(_) | Value::Guard => from.to_owned(),
     }
 }
 
 /// Values that are passed by value are dropped as soon as sqlx has copied them.
-fn bind(text: String, values: impl IntoIterator<Item: std::borrow::Borrow<Value>>) -> BoundQuery {
+fn bind(text: String, values: impl IntoIterator<Item: std::borrow::Borrow<Value>>) -> sqlx::Result<BoundQuery> {
     use std::borrow::Borrow as _;
 
     let mut query = sqlx::query(AssertSqlSafe(text));
     for value in values {
         query = match value.borrow() {
             Value::Column(all) if matches!(all.first(), Some(Value::Number(_))) => {
-                query.bind(all.iter().map(number).collect::<Vec<_>>())
+                query.bind(all.iter().map(number).collect::<sqlx::Result<Vec<_>>>()?)
             }
-            Value::Column(all) => query.bind(all.iter().map(bytes).collect::<Vec<_>>()),
-            value @ Value::Number(_) => query.bind(number(value)),
-            value => query.bind(bytes(value)),
+            Value::Column(all) => query.bind(all.iter().map(bytes).collect::<sqlx::Result<Vec<_>>>()?),
+            Value::Number(number) => query.bind(number),
+            // The text does not use this parameter, but those behind it keep their numbers.
+            Value::Guard => query.bind(None::<&[u8]>),
+            value => query.bind(bytes(value)?),
         };
     }
-    query
+    Ok(query)
 }
 
-fn number(value: &Value) -> Option<i64> {
-    if let Value::Number(number) = value {
-        *number
-    } else {
-        None
+fn number(value: &Value) -> sqlx::Result<Option<i64>> {
+    match value {
+        Value::Number(number) => Ok(*number),
+        _ => Err(unsupported()),
     }
 }
 
-fn bytes(value: &Value) -> Option<&[u8]> {
+fn bytes(value: &Value) -> sqlx::Result<Option<&[u8]>> {
     match value {
-        Value::Key(text) | Value::Text(text) => text.as_deref().map(str::as_bytes),
-        Value::Bytes(bytes) => Some(bytes),
-        _ => None,
+        Value::Key(text) | Value::Text(text) => Ok(text.as_deref().map(str::as_bytes)),
+        Value::Bytes(bytes) => Ok(Some(bytes)),
+        _ => Err(unsupported()),
     }
 }
 

@@ -4,7 +4,7 @@
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::Query as _;
-use crate::backend::statement::Value;
+use crate::backend::statement::Statement;
 use crate::backend::transactions::next_nonce;
 use crate::databases::postgres::query::{fetch_own, keeps_statements};
 use crate::databases::staging::{self, Place};
@@ -24,8 +24,8 @@ pub(super) const IS_OPEN: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_op
 
 /// Stores the users' data of these statements in session settings, if they have any, and returns statements that read
 /// the data from there. Those begin with [`IS_OPEN`], because outside a transaction they would read empty values.
-pub(super) async fn stage(conn: &mut PgConnection, text: &str, values: &[Value]) -> sqlx::Result<String> {
-    let staged = staging::pack(Postgres::SYNTAX, text, values, MOST_SLOTS, read);
+pub(super) async fn stage(conn: &mut PgConnection, statement: &Statement) -> sqlx::Result<String> {
+    let staged = staging::pack(Postgres::SYNTAX, statement, MOST_SLOTS, read);
     if staged.slots.is_empty() {
         return Ok(staged.text);
     }

@@ -55,10 +55,10 @@ impl EventInsert {
             [event] if may_prepare && event.headers.is_ascii() => Self::Prepared {
                 constants: vec![
                     format!("'{}'", event.key_hash),
-                    sql.text(&event.id),
-                    sql.text(&event.topic),
-                    sql.text_or_null(event.key.as_deref()),
-                    sql.text(&event.name),
+                    sql.literal(&event.id),
+                    sql.literal(&event.topic),
+                    sql.literal_or_null(event.key.as_deref()),
+                    sql.literal(&event.name),
                     or_null(event.not_before),
                 ],
                 payload: event.payload.clone(),

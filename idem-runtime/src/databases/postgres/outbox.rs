@@ -11,8 +11,8 @@ use crate::backend::query::Query as _;
 use crate::backend::route::tenant_of;
 use crate::databases::postgres::inbox::BY_INDEX;
 use crate::databases::postgres::pooler;
+use crate::databases::postgres::query::BOUND;
 use crate::databases::postgres::query::quote;
-use crate::databases::postgres::syntax::BOUND;
 use crate::features::inbox::readers;
 use crate::util::backoff::Backoff;
 use crate::util::sqlx_internals::{sleep, timeout};
@@ -100,7 +100,7 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
              AND EXISTS (SELECT FROM {schema}.outbox o LEFT JOIN {schema}.idem_outbox_blocks b ON b.position = o.position \
                WHERE greatest(o.published_at, o.not_before) < {now} - {due_for} \
                  AND (b.position IS NULL OR b.due_at IS NOT NULL))",
-            sql.text(schema),
+            sql.literal(schema),
         )
     });
     format!("{BOUND}; {}", selects.collect::<Vec<_>>().join("; "))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::probe::{Blocker, Fate, Interruption, Probe, ProbeResult, TransactionId};
+use crate::backend::script::Script;
 use crate::databases::postgres::query::{code, quote, rows, scalar};
 use crate::databases::postgres::tx_state::TxState;
 
@@ -24,12 +25,12 @@ impl Probe for Postgres {
     // An idle session also runs a transaction when it catches up with other sessions' changes to the catalog.
     const COUNTER_STEP: Option<i64> = Some(1);
 
-    fn count_stuck_sessions(age: Duration) -> Option<String> {
-        Some(format!(
+    fn count_stuck_sessions(age: Duration) -> Option<Script> {
+        Some(Script::from(format!(
             "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \
              AND (backend_xid IS NOT NULL OR wait_event_type = 'Lock') AND query_start <= now() - interval '{} ms'",
             age.as_millis()
-        ))
+        )))
     }
 
     fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {

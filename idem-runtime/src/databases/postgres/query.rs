@@ -10,6 +10,11 @@ use sqlx::{AssertSqlSafe, Connection as _, Either, Executor as _, FromRow, PgCon
 
 pub(crate) type BoundQuery = sqlx::query::Query<'static, Postgres, PgArguments>;
 
+/// Configures one of the library's own transactions. It sets a lock timeout, because PostgreSQL waits forever by
+/// default, and the encoding, because sqlx only reads UTF-8.
+pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
+    || set_config('client_encoding', 'UTF8', true) IS NULL";
+
 /// Sets a lock timeout and the encoding for one of the library's own transactions. It also ends a session that is idle in
 /// that transaction for ten seconds, or for the session's own
 /// limit if that is shorter. A limit of zero means none.

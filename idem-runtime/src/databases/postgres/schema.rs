@@ -48,7 +48,7 @@ impl Schema for Postgres {
     }
 
     fn create_beside(table: &str) -> String {
-        let schema = Self::SYNTAX.text(table.rsplit_once('.').unwrap_or_default().0);
+        let schema = Self::SYNTAX.literal(table.rsplit_once('.').unwrap_or_default().0);
         format!("SELECT set_config('search_path', {schema}, true);\n")
     }
 
@@ -114,7 +114,7 @@ impl Schema for Postgres {
     /// Checks the rights beforehand. Otherwise every start of the program would leave a refused statement in the
     /// server's log.
     fn may_record_format(table: &str, is_missing: bool) -> String {
-        let table = Self::SYNTAX.text(table);
+        let table = Self::SYNTAX.literal(table);
         let right = if is_missing {
             format!("has_schema_privilege((parse_ident({table}))[1], 'CREATE')")
         } else {

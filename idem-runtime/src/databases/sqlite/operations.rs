@@ -29,7 +29,7 @@ impl Operations for Sqlite {
                 milliseconds(time)
             )
         },
-        text: |text| Self::SYNTAX.text(text),
+        text: |text| Self::SYNTAX.literal(text),
         limit_wait: None,
         limit_waits: None,
     };

@@ -1,16 +1,16 @@
 //! How portable statements are spelled and run on SQLite.
 
-use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
 use sqlx::sqlite::SqliteRow;
-use sqlx::{AssertSqlSafe, Either, Executor as _, Row as _, Sqlite, SqliteConnection};
+use sqlx::{Row as _, Sqlite, SqliteConnection};
 
 use crate::backend::query::{Query, QueryResult, Row};
+use crate::backend::script::Script;
 use crate::backend::side_queries::SideQueries as _;
 #[cfg(feature = "outbox")]
-use crate::backend::statement::{Columns, Values};
-use crate::backend::statement::{Statement, Value};
+use crate::backend::statement::{Columns, Statement, Value, Values};
 use crate::backend::syntax::Syntax;
+use crate::databases::sqlite::send::send;
 
 impl Query for Sqlite {
     const SYNTAX: &Syntax = &Syntax {
@@ -26,9 +26,9 @@ impl Query for Sqlite {
         no_table: "",
         or_update: |key| format!("ON CONFLICT ({key}) DO UPDATE SET"),
         returning: |columns, _, _| format!("RETURNING {columns}"),
-        reading: str::to_owned,
-        committed: str::to_owned,
-        poll: |writes, select| format!("{writes}{select}"),
+        before_poll: "",
+        #[cfg(feature = "effects")]
+        union: "; ",
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN",
         #[cfg(feature = "effects")]
@@ -54,31 +54,8 @@ impl Query for Sqlite {
         through_gate: |_, value| value.to_owned(),
     };
 
-    /// SQLite accepts parameters for several statements at once.
-    fn query_all(conn: &mut SqliteConnection, sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
-        Box::pin(async move {
-            let is_fixed = sql.is_fixed;
-            let (text, values) = sql.into_positional();
-            let mut query = sqlx::query(AssertSqlSafe(text)).persistent(is_fixed);
-            for value in values {
-                query = match value {
-                    Value::Number(number) => query.bind(number),
-                    Value::Key(text) | Value::Text(text) => query.bind(text),
-                    Value::Bytes(bytes) => query.bind(bytes),
-                    _ => query,
-                };
-            }
-
-            let mut result = QueryResult::default();
-            let mut stream = conn.fetch_many(query);
-            while let Some(next) = stream.try_next().await? {
-                match next {
-                    Either::Left(done) => result.changed += done.rows_affected(),
-                    Either::Right(row) => result.add_row(row),
-                }
-            }
-            Ok(result)
-        })
+    fn send(conn: &mut SqliteConnection, script: Script) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(send(conn, script))
     }
 }
 
@@ -100,10 +77,7 @@ fn insert(into: &str, rows: Vec<Vec<Value>>, columns: Columns<'_>) -> Statement 
         "INSERT INTO {into} SELECT {columns} FROM (VALUES ({})) WHERE true",
         list.join("), (")
     );
-    Statement {
-        is_fixed: list.len() == 1,
-        ..values.statement(text)
-    }
+    values.insert(text, list.len() == 1)
 }
 
 impl Row for SqliteRow {

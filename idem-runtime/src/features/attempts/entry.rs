@@ -58,8 +58,8 @@ impl<DB: Backend> DeadLetters<DB> {
         let consumers = consumers_in(&self.pool, "idem_attempts").await?;
         let of_message = format!(
             "{} AND a.message_id = {}",
-            one_of("a.consumer", consumers.iter().map(|name| DB::SYNTAX.text(name))),
-            DB::SYNTAX.text(key)
+            one_of("a.consumer", consumers.iter().map(|name| DB::SYNTAX.literal(name))),
+            DB::SYNTAX.literal(key)
         );
         let query = format!(
             "SELECT consumer, version, failures, crashes, first_at, last_at FROM idem_attempts AS a \
@@ -109,7 +109,7 @@ impl<DB: Backend> DeadLetters<DB> {
     ///
     /// Those that [`DeadLetters`] lists.
     pub async fn retried_keys(&self, id: &str) -> Result<Vec<String>, Error> {
-        let id = DB::SYNTAX.text(id);
+        let id = DB::SYNTAX.literal(id);
         let query = format!(
             "SELECT DISTINCT e.message_id {} AND e.received_id = {id} LIMIT 20",
             retrying()

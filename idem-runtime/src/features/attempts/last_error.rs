@@ -37,7 +37,7 @@ pub(crate) async fn write<DB: Backend>(
     let sql = DB::SYNTAX;
     let now = sql.now;
     let id = exact_header(received.headers(), ID_HEADER).filter(|id| id.len() <= MAX_KEY_BYTES);
-    let id = sql.text_or_null(id.and_then(|id| str::from_utf8(id).ok()));
+    let id = sql.literal_or_null(id.and_then(|id| str::from_utf8(id).ok()));
     let version = version.map_or("-".to_owned(), |version| version.to_string());
     let due = format!("{now} + {}", after.min(LONGEST_WAIT).as_millis());
     let mut values = Values::default();
@@ -46,8 +46,8 @@ pub(crate) async fn write<DB: Backend>(
         "INSERT INTO idem_errors (consumer, message_id, version, received_id, failed_at, due_at, error) \
          VALUES ({}, {}, '{version}', {id}, {now}, {due}, {error}) \
          {} received_id = {id}, failed_at = {now}, due_at = {due}, error = {error}",
-        sql.text(consumer),
-        sql.text(key),
+        sql.literal(consumer),
+        sql.literal(key),
         (sql.or_update)("consumer, message_id, version"),
     );
     autonomous::run_if_possible(guard, &ERRORS_TABLE, values.statement(upsert))
@@ -68,9 +68,9 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
 
     // Builds a condition that matches the row only if no newer failure has updated it since it was read.
     let unchanged = |row: &dyn Row| {
-        let consumer = DB::SYNTAX.text(&row.text(0)?);
-        let key = DB::SYNTAX.text(&row.text(1)?);
-        let version = DB::SYNTAX.text(&row.text(2)?);
+        let consumer = DB::SYNTAX.literal(&row.text(0)?);
+        let key = DB::SYNTAX.literal(&row.text(1)?);
+        let version = DB::SYNTAX.literal(&row.text(2)?);
         let at = row.number(3)?;
         Ok(format!(
             "(consumer = {consumer} AND message_id = {key} AND version = {version} AND failed_at = {at})"

@@ -81,7 +81,7 @@ impl CountRow {
             }
         };
         Ok(Self {
-            key: [row.text(0)?, row.text(1)?, version].map(|text| sql.text(&text)),
+            key: [row.text(0)?, row.text(1)?, version].map(|text| sql.literal(&text)),
             last_at,
             is_obsolete: has_claim || last_at < row.number(4)?,
         })

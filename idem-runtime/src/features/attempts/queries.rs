@@ -74,8 +74,8 @@ pub(crate) struct Counts {
 
 impl Counts {
     pub(crate) fn new(sql: &'static Syntax, identity: Identity<'_>) -> Self {
-        let consumer = sql.text(identity.consumer);
-        let key = sql.text(identity.key);
+        let consumer = sql.literal(identity.consumer);
+        let key = sql.literal(identity.key);
         let message = format!("consumer = {consumer} AND message_id = {key}");
         let (version, claim) = match identity.version {
             Some(version) => (

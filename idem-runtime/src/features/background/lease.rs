@@ -61,7 +61,7 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         let sql = DB::SYNTAX;
         let owner = random_number();
         let renewed = Instant::now();
-        let returning = (sql.returning)("token", "idem_leases", &format!("name = {}", sql.text(name)));
+        let returning = (sql.returning)("token", "idem_leases", &format!("name = {}", sql.literal(name)));
         let take = format!("{} {returning}", take_statements(sql, name, owner, length));
         let Some(row) = autonomous::run_on_or(pool, &take, failed).await?.rows.pop() else {
             return Ok(None);
@@ -110,7 +110,7 @@ impl<'p, DB: Backend> Lease<'p, DB> {
 /// Returns statements that create the lease's row if it is missing and, if the lease has expired, give it to this owner
 /// with a higher token.
 pub(crate) fn take_statements(sql: &Syntax, name: &str, owner: i64, length: Duration) -> String {
-    let name = sql.text(name);
+    let name = sql.literal(name);
     let now = sql.now;
     format!(
         "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, 0, 0, 0) {} token = idem_leases.token; \
@@ -123,7 +123,7 @@ pub(crate) fn take_statements(sql: &Syntax, name: &str, owner: i64, length: Dura
 
 /// Returns the SQL condition for this lease's row, which matches only until another process takes the lease.
 pub(crate) fn is_held_by(sql: &Syntax, name: &str, owner: i64, token: i64) -> String {
-    format!("name = {} AND owner = {owner} AND token = {token}", sql.text(name))
+    format!("name = {} AND owner = {owner} AND token = {token}", sql.literal(name))
 }
 
 /// The statement that makes a lease end after this time. `ours` comes from [`is_held_by`].

@@ -15,6 +15,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::pool::shared_by_pool;
+use crate::backend::script::{Mode, Script};
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -191,10 +192,11 @@ async fn evaluate<DB: Backend>(pool: &Pool<DB>, due: &[Waiter]) -> Option<Vec<bo
         }
         columns.push(format!("CASE WHEN {} THEN 1 END AS q", question.condition));
     }
-    let statements = (DB::SYNTAX.poll)(&writes, &format!("SELECT {}", columns.join(", ")));
+    let mode = if writes.is_empty() { Mode::Read } else { Mode::Poll };
+    let statements = format!("{}{writes}SELECT {}", DB::SYNTAX.before_poll, columns.join(", "));
     let query = async {
         let mut guard = ConnectionGuard::acquire(pool).await?;
-        autonomous::send(&mut guard, statements).await
+        autonomous::send(&mut guard, Script::new(mode, statements.into())).await
     };
 
     // SQLite gets no timeout: that would close the connection, and lose an in-memory database.

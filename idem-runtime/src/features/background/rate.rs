@@ -26,7 +26,7 @@ pub async fn ask_for_rate<DB: Backend>(
 ) -> Result<RateAnswer, Error> {
     let sql = DB::SYNTAX;
     let now = sql.now;
-    let name = sql.text(&format!("rate {consumer}"));
+    let name = sql.literal(&format!("rate {consumer}"));
     let after = |time: Duration| format!("{now} + {}", time.as_nanos().div_ceil(1_000_000));
     let end = after(request.length);
     let latest_end = after(request.longest);

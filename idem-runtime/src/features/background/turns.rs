@@ -58,7 +58,7 @@ impl<DB: Backend> Turns<DB> {
     /// Returns `None` if no process has recorded anything.
     pub async fn read(&self) -> Result<Option<QueueRecord>, Error> {
         let sql = DB::SYNTAX;
-        let name = sql.text(&self.record);
+        let name = sql.literal(&self.record);
         let select = format!(
             "SELECT token, {} - ends_at FROM idem_leases WHERE name = {name}",
             sql.now
@@ -85,7 +85,7 @@ impl<DB: Backend> Turns<DB> {
         let upsert = format!(
             "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({}, 0, {number}, {now}) {} ends_at = {now}, \
              token = CASE WHEN idem_leases.token < {number} THEN {number} ELSE idem_leases.token END",
-            sql.text(&self.record),
+            sql.literal(&self.record),
             (sql.or_update)("name"),
         );
         autonomous::run_on_or(&self.pool, &upsert, Error::at_letters).await?;

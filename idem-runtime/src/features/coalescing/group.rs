@@ -402,7 +402,7 @@ impl<DB: Backend> Group<DB> {
             Some(guard) => &mut **guard,
             None => &mut ConnectionGuard::acquire(pool).await?,
         };
-        if autonomous::send(guard, probe).await?.rows.is_empty() {
+        if autonomous::send(guard, probe.into()).await?.rows.is_empty() {
             // No row means that nothing was committed.
             return Ok(());
         }
@@ -411,9 +411,9 @@ impl<DB: Backend> Group<DB> {
         let unserved = self.members.seats.iter().zip(&self.fresh).skip(self.served);
         let unserved = unserved.filter(|(_, is_fresh)| **is_fresh);
         let keys: String = unserved
-            .map(|(seat, _)| DB::SYNTAX.text(seat.message.entry.key.as_str()) + ", ")
+            .map(|(seat, _)| DB::SYNTAX.literal(seat.message.entry.key.as_str()) + ", ")
             .collect();
-        let consumer = DB::SYNTAX.text(self.members.permit.queue.consumer);
+        let consumer = DB::SYNTAX.literal(self.members.permit.queue.consumer);
 
         // Each key ends with a comma. The final NULL completes the list, even an empty one, and matches nothing.
         let delete =
@@ -422,7 +422,7 @@ impl<DB: Backend> Group<DB> {
         #[cfg(feature = "outbox")]
         if let Some(events) = self.events.as_ref().filter(|events| !events.rows.is_empty()) {
             let insert = crate::backend::events::insert(DB::SYNTAX, "", &events.rows);
-            autonomous::write(guard, insert, Error::at_letters).await?;
+            autonomous::run(guard, insert).await?;
         }
         Ok(())
     }

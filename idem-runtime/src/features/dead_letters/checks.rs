@@ -103,7 +103,7 @@ impl<DB: Backend> Letters<'_, DB> {
     }
 
     async fn without_worker(&mut self) -> sqlx::Result<Option<Finding>> {
-        let lease = DB::SYNTAX.text(&format!("replay {}", self.consumer));
+        let lease = DB::SYNTAX.literal(&format!("replay {}", self.consumer));
         let now = DB::SYNTAX.now;
         let idle = format!(
             "state = 'replay' AND NOT EXISTS (SELECT 1 FROM idem_leases WHERE name = {lease} AND ends_at > {now} - 60000)"

@@ -119,13 +119,13 @@ impl Filter {
         let mut conditions = self.conditions.clone();
 
         // A dead letter without a key is found by its message's id instead.
-        for key in self.keys.iter().map(|key| sql.text(key)) {
+        for key in self.keys.iter().map(|key| sql.literal(key)) {
             conditions.and(format!("(message_id = {key} OR {})", has_id(sql, &key)));
         }
 
         // Keep the dead letters of the message for which the effect with this idempotency key was called, whether by
         // the dead letter's own handler or by another one.
-        for key in self.effects.iter().map(|key| sql.text(key)) {
+        for key in self.effects.iter().map(|key| sql.literal(key)) {
             let effect = format!(
                 "effect_key = {key} AND ((e.consumer, e.message_id) = ({ACTION}) OR {})",
                 is_of_others(sql)

@@ -272,8 +272,8 @@ impl<'a> GiveUp<'a> {
         let sql = DB::SYNTAX;
         let action = self.message.identity();
         let payload = self.received.payload();
-        let consumer = sql.text(action.consumer);
-        let key = sql.text(action.key);
+        let consumer = sql.literal(action.consumer);
+        let key = sql.literal(action.key);
         let of_action = match action.version {
             Some(version) => format!("message_id = {key} AND version = {version}"),
             None => format!("message_id IS NULL AND business_key = {key}"),
@@ -349,11 +349,11 @@ impl<'a> GiveUp<'a> {
     /// this letter, and returns its row.
     fn insert(&self, sql: &Syntax, headers: &[u8]) -> Statement {
         let message = self.message;
-        let consumer = sql.text(message.consumer);
+        let consumer = sql.literal(message.consumer);
         let group = group::id(self.error);
         let now = sql.now;
-        let key = sql.text_or_null(message.key.as_ref().map(EncodedKey::as_str));
-        let business_key = sql.text_or_null(message.business_key.as_ref().map(EncodedKey::as_str));
+        let key = sql.literal_or_null(message.key.as_ref().map(EncodedKey::as_str));
+        let business_key = sql.literal_or_null(message.business_key.as_ref().map(EncodedKey::as_str));
         let mut values = Values::default();
         let text = format!(
             "SELECT 1 FROM idem_dead_letters WHERE consumer = {consumer} AND error_group = '{group}' AND state <> 'archived' LIMIT 1; \

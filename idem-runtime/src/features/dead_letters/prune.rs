@@ -77,7 +77,7 @@ async fn discard_past<DB: Backend>(
 /// marked for replay.
 pub(crate) fn past(sql: &Syntax, consumer: &str, window: Duration) -> String {
     let window = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
-    let consumer = sql.text(consumer);
+    let consumer = sql.literal(consumer);
     let now = sql.now;
     format!("consumer = {consumer} AND state <> 'replay' AND last_at < {now} - {window}")
 }

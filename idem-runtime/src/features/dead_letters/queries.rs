@@ -76,7 +76,7 @@ pub(crate) async fn consumers_in<DB: Backend>(pool: &Pool<DB>, table: &str) -> R
 
 /// Returns the query for the first consumer in a table whose name sorts after this one.
 pub(crate) fn next_consumer<DB: Backend>(table: &str, after: &str) -> String {
-    let after = DB::SYNTAX.text(after);
+    let after = DB::SYNTAX.literal(after);
     format!("SELECT consumer FROM {table} WHERE consumer > {after} ORDER BY consumer LIMIT 1")
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn first_in_state<DB: Backend>(columns: &str, consumer: &str, state: 
     format!(
         "SELECT {columns} FROM idem_dead_letters WHERE consumer = {} AND state >= '{state}' AND state <= '{state}' \
          ORDER BY state, id LIMIT {limit}",
-        DB::SYNTAX.text(consumer)
+        DB::SYNTAX.literal(consumer)
     )
 }
 
@@ -98,8 +98,8 @@ pub(crate) async fn ids_with_key<DB: Backend>(pool: &Pool<DB>, key: &str) -> Res
 
     let sql = DB::SYNTAX;
     let consumers = consumers_in(pool, "idem_dead_letters").await?;
-    let among = one_of("consumer", consumers.iter().map(|name| sql.text(name)));
-    let key = sql.text(key);
+    let among = one_of("consumer", consumers.iter().map(|name| sql.literal(name)));
+    let key = sql.literal(key);
     let query = format!(
         "SELECT id FROM idem_dead_letters WHERE {among} AND message_id = {key} \
          UNION ALL SELECT id FROM idem_dead_letters WHERE {among} AND {} LIMIT {MOST_IDS}",

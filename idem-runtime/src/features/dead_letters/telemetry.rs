@@ -98,7 +98,7 @@ pub(crate) async fn measure<DB: crate::backend::Backend>(
         .map(|state| format!("count(CASE WHEN state = '{state}' THEN 1 END)"))
         .join(", ");
     let select = |consumer: &String| {
-        let name = DB::SYNTAX.text(consumer);
+        let name = DB::SYNTAX.literal(consumer);
         format!("SELECT {counts}, count(*) FROM idem_dead_letters WHERE consumer = {name}")
     };
 

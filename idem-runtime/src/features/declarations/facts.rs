@@ -104,7 +104,7 @@ impl Facts {
                 name,
                 from: format!(
                     "{table} WHERE consumer = {} {condition} ORDER BY consumer",
-                    sql.text(name)
+                    sql.literal(name)
                 ),
             };
             consumers.iter().copied().map(lookup).collect()
@@ -162,7 +162,7 @@ impl Facts {
         let query = format!(
             "SELECT topic, max(sent_at), max(id) FROM idem_inbox WHERE queue = {} AND handler = '' \
              GROUP BY topic LIMIT 10000",
-            DB::SYNTAX.text(inbox)
+            DB::SYNTAX.literal(inbox)
         );
         let mut guard = ConnectionGuard::acquire(pool).await?;
         let types = self.waiting_types.entry(inbox.to_owned()).or_default();
@@ -230,7 +230,7 @@ fn recent_claim<DB: Backend>(table: &str, consumer: &str, stored: &Snapshot) -> 
         }
         _ => format!("processed_at > {}", (sql.minutes_ago)(LONGEST_REDELIVERY)),
     };
-    let consumer = DB::SYNTAX.text(consumer);
+    let consumer = DB::SYNTAX.literal(consumer);
     format!("SELECT 1 FROM {table} WHERE consumer = {consumer} AND {is_recent} LIMIT 1")
 }
 
@@ -263,12 +263,12 @@ fn inbox_lookups<DB: Backend>(stored: &Snapshot) -> InboxLookups<'_> {
     let from = |queue: &str, condition: &str| {
         format!(
             "idem_inbox WHERE queue = {} {condition} ORDER BY queue, handler, due_at",
-            sql.text(queue)
+            sql.literal(queue)
         )
     };
     let copies = routes.iter().map(|(consumer, queue)| Lookup {
         name: consumer,
-        from: from(queue, &format!("AND handler = {}", sql.text(consumer))),
+        from: from(queue, &format!("AND handler = {}", sql.literal(consumer))),
     });
     let queues: BTreeSet<&str> = routes.iter().map(|(_, queue)| *queue).collect();
     let rows = queues.into_iter().map(|name| Lookup {

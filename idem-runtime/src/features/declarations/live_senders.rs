@@ -27,7 +27,7 @@ fn entry(sender: &str) -> LiveSender {
 pub async fn is_live<DB: Backend>(pool: &Pool<DB>, sender: &str) -> Result<bool, Error> {
     let select = format!(
         "SELECT record FROM idem_declarations WHERE consumer = {}",
-        DB::SYNTAX.text(OUTBOX)
+        DB::SYNTAX.literal(OUTBOX)
     );
     let mut guard = ConnectionGuard::acquire(pool).await?;
     let found = autonomous::run_if_possible(&mut guard, &DECLARATIONS, &select).await?;

@@ -26,8 +26,8 @@ impl Program {
         let sql = DB::SYNTAX;
         let is_recorded = format!(
             "(SELECT count(*) FROM idem_declarations WHERE consumer = {} AND replace(record, {}, '') <> record)",
-            sql.text(self.owned().first()?),
-            sql.text(&format!(
+            sql.literal(self.owned().first()?),
+            sql.literal(&format!(
                 "\"namespace\":{}",
                 serde_json::Value::from(self.namespace.as_str())
             ))

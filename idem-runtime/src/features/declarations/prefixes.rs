@@ -141,8 +141,8 @@ async fn has_only_other_claims<DB: Backend>(
         for start in prefixes.iter().map(String::as_str).chain([""]) {
             selects.push(format!(
                 "SELECT message_id FROM {table} WHERE consumer = {} AND message_id > {} ORDER BY message_id LIMIT 1",
-                DB::SYNTAX.text(consumer),
-                DB::SYNTAX.text(start)
+                DB::SYNTAX.literal(consumer),
+                DB::SYNTAX.literal(start)
             ));
         }
     }

@@ -241,7 +241,7 @@ pub(crate) const ADOPTED_FROM: &str = "adopted from ";
 
 /// Builds the statements that move the pauses of an adopted address to the address `to`, except for the adoption's own.
 fn end_adoption<DB: Backend>(from: &Address, to: &Address) -> [String; 3] {
-    let [service, name, queue] = [&from.service, &from.name, &from.queue].map(|text| DB::SYNTAX.text(text));
+    let [service, name, queue] = [&from.service, &from.name, &from.queue].map(|text| DB::SYNTAX.literal(text));
     let delete = format!("DELETE FROM idem_pauses WHERE service = {service} AND consumer = {name} AND queue = {queue}");
     [
         format!("{delete} AND reason LIKE '{ADOPTED_FROM}%'"),
@@ -254,7 +254,7 @@ fn end_adoption<DB: Backend>(from: &Address, to: &Address) -> [String; 3] {
 /// unchanged.
 pub(crate) fn copy_pauses<DB: Backend>(from: &Address, to: &Address) -> String {
     let sql = DB::SYNTAX;
-    let constants = |address: &Address| [&address.service, &address.name, &address.queue].map(|text| sql.text(text));
+    let constants = |address: &Address| [&address.service, &address.name, &address.queue].map(|text| sql.literal(text));
     let [service, name, queue] = constants(from);
     format!(
         "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \

@@ -161,7 +161,7 @@ impl Snapshot {
     /// Returns `false` if someone else wrote after `self` was read.
     async fn write<DB: Backend>(&self, conn: &mut DB::Connection, next: &Self, also: &[String]) -> sqlx::Result<bool> {
         let sql = DB::SYNTAX;
-        let outbox = sql.text(OUTBOX);
+        let outbox = sql.literal(OUTBOX);
         let revision = self.revision + 1;
         // Create the row that holds the revision if it is missing. Then raise the revision, unless another writer
         // already did.
@@ -192,7 +192,7 @@ impl Snapshot {
             .changes
             .iter()
             .filter(|(name, change)| next.changes.get(*name) != Some(change));
-        let outdated: Vec<String> = outdated.map(|(name, _)| sql.text(name)).collect();
+        let outdated: Vec<String> = outdated.map(|(name, _)| sql.literal(name)).collect();
         if !outdated.is_empty() {
             statements.push(format!("DELETE FROM idem_changes WHERE {}", one_of("name", outdated)));
         }
@@ -213,8 +213,8 @@ impl Snapshot {
 
 fn write_record<DB: Backend>(consumer: &str, record: &ConsumerRecord, revision: i64) -> String {
     let sql = DB::SYNTAX;
-    let consumer = sql.text(consumer);
-    let json = sql.text(&serde_json::to_string(record).unwrap_or_default());
+    let consumer = sql.literal(consumer);
+    let json = sql.literal(&serde_json::to_string(record).unwrap_or_default());
     let retain = or_null(record.windows.retain);
     let business_retain = or_null(record.windows.business_retain);
     let letter_retain = or_null(record.windows.letter_retain);
@@ -231,11 +231,11 @@ fn insert_change<DB: Backend>(change: &Change) -> String {
     let sql = DB::SYNTAX;
     format!(
         "INSERT INTO idem_changes (name, description, seen_at, accepted_at, accepted_by) VALUES ({}, {}, {}, {}, {})",
-        sql.text(&change.name),
-        sql.text(&change.description),
+        sql.literal(&change.name),
+        sql.literal(&change.description),
         milliseconds(change.seen),
         or_null(change.accepted.map(milliseconds)),
-        sql.text_or_null(change.accepted_by.as_deref()),
+        sql.literal_or_null(change.accepted_by.as_deref()),
     )
 }
 

@@ -104,7 +104,7 @@ impl Filter {
         };
         let mut conditions = self.conditions.clone();
         if let Some(keys) = &self.messages {
-            conditions.and(one_of("message_id", keys.iter().map(|key| sql.text(key))));
+            conditions.and(one_of("message_id", keys.iter().map(|key| sql.literal(key))));
         }
         conditions.with(sql, status)
     }

@@ -100,7 +100,7 @@ fn past_effects<DB: Backend>(run: &Context<'_, DB>, consumer: &str, now: i64) ->
     ] {
         let Some(Retain::For(window)) = retain else { continue };
         let limit = now.saturating_sub(i64::try_from(window.as_millis()).unwrap_or(i64::MAX));
-        let old = format!("consumer = {} AND seen_at < {limit}", DB::SYNTAX.text(consumer));
+        let old = format!("consumer = {} AND seen_at < {limit}", DB::SYNTAX.literal(consumer));
         conditions.push(format!("{old} AND applied = {applied}"));
         conditions.push(format!(
             "{old} AND applied = {NOT_APPLIED} AND state IN ('rejected', 'declined') AND message_id {like} '|%'"
@@ -112,7 +112,7 @@ fn past_effects<DB: Backend>(run: &Context<'_, DB>, consumer: &str, now: i64) ->
 /// Returns the next consumer that has rows in `idem_effects`, with one index lookup, and the database's current time.
 async fn consumer_after<DB: Backend>(run: &Context<'_, DB>, consumer: &str) -> Result<Option<(String, i64)>, Error> {
     let now = DB::SYNTAX.now;
-    let consumer = DB::SYNTAX.text(consumer);
+    let consumer = DB::SYNTAX.literal(consumer);
     let select =
         format!("SELECT consumer, {now} FROM idem_effects WHERE consumer > {consumer} ORDER BY consumer LIMIT 1");
     let row = autonomous::run_on(run.pool, &select).await?.rows.pop();
@@ -141,7 +141,7 @@ async fn remove_effects<DB: Backend>(
         if archive.takes() == Takes::Copies && !autonomous::exists(&mut guard, &EFFECTS_ARCHIVE).await? {
             let after = guard.run(|conn| DB::after_create(conn, EFFECTS_ARCHIVE.name)).await;
             let create = EFFECTS_ARCHIVE.create(DB::SYNTAX) + &after.map_err(crate::error::Error::at_letters)?;
-            autonomous::send(&mut guard, create).await?;
+            autonomous::send(&mut guard, create.into()).await?;
         }
         autonomous::begin(&mut guard).await
     };
@@ -199,7 +199,7 @@ async fn take_effects<DB: Backend>(
 
 /// Returns an SQL condition that lists the effect keys in the rows' first column, or `None` if there are no rows.
 fn by_keys<DB: Backend>(rows: &[Box<dyn Row>]) -> sqlx::Result<Option<String>> {
-    let keys = rows.iter().map(|row| Ok(DB::SYNTAX.text(&row.text(0)?)));
+    let keys = rows.iter().map(|row| Ok(DB::SYNTAX.literal(&row.text(0)?)));
     let keys = keys.collect::<sqlx::Result<Vec<_>>>()?;
     if keys.is_empty() {
         return Ok(None);

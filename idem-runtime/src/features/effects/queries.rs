@@ -90,9 +90,9 @@ impl Statements {
             day: message.day.map(|day| Day::number(day).into()),
             row: format!(
                 "consumer = {} AND message_id = {} AND effect = {}",
-                sql.text(message.consumer),
-                sql.text(key),
-                sql.text(name)
+                sql.literal(message.consumer),
+                sql.literal(key),
+                sql.literal(name)
             ),
             name: name.to_owned(),
             fingerprint,
@@ -147,7 +147,7 @@ impl Statements {
 
     /// Returns the SQL literal for the column `fingerprint`.
     fn fingerprint(&self) -> String {
-        self.sql.text_or_null(self.content.column(None).as_deref())
+        self.sql.literal_or_null(self.content.column(None).as_deref())
     }
 
     /// Returns the FROM and WHERE clauses for each of the message's claims.
@@ -258,7 +258,7 @@ impl Statements {
         let owner = self.owner;
         let lease = self.lease;
         let state = self.opening_state.name();
-        let error = sql.text_or_null(self.opening_error);
+        let error = sql.literal_or_null(self.opening_error);
 
         // Raise the fencing token, so that any other worker that read the row notices the change.
         let mut token = seen.token.saturating_add(self.step);
@@ -307,7 +307,7 @@ impl Statements {
                ends_at, seen_at, first_at) \
              SELECT consumer, message_id, {}, day, 'declined', {}, '{key}', {}, {}, {now}, {now}, {now} - {} FROM idem_effects \
              WHERE {row} AND owner = {owner} AND NOT EXISTS (SELECT 1 FROM idem_effects WHERE effect_key = '{key}')",
-            sql.text(&format!("{name} {}", old.key)),
+            sql.literal(&format!("{name} {}", old.key)),
             old.generation,
             values.text(&*old.request),
             values.text(error.map(String::as_str)),
@@ -322,7 +322,7 @@ impl Statements {
     pub(crate) fn refuse(&self, seen: &Record) -> String {
         let column = self
             .sql
-            .text_or_null(seen.content.column(Some(&self.content)).as_deref());
+            .literal_or_null(seen.content.column(Some(&self.content)).as_deref());
         let row = &self.row;
         let token = seen.token;
         format!("UPDATE idem_effects SET fingerprint = {column} WHERE {row} AND token = {token}")
@@ -408,14 +408,14 @@ pub(crate) fn reopen(key: EffectKey) -> String {
 pub(crate) fn wake_letter(sql: &Syntax, consumer: &str, message: &str) -> String {
     // The `coalesce` keeps the planner from reading all of the consumer's letters through the index on `state`.
     let is_of_message = if message.starts_with('|') {
-        format!("business_key = {}", sql.text(message))
+        format!("business_key = {}", sql.literal(message))
     } else {
-        format!("message_id = {} AND business_key IS NULL", sql.text(message))
+        format!("message_id = {} AND business_key IS NULL", sql.literal(message))
     };
     format!(
         "UPDATE idem_dead_letters SET {MARK} \
          WHERE consumer = {} AND {is_of_message} AND coalesce(state, '') IN ('dead', 'replay') AND NOT {}",
-        sql.text(consumer),
+        sql.literal(consumer),
         has_undone(sql)
     )
 }

@@ -82,23 +82,54 @@ pub(crate) struct OtherRow {
     pub(crate) key: EffectKey,
 }
 
+/// The columns in which rows of the ledger and claims are read together. Column 0 is a nonce.
+pub(crate) mod column {
+    use crate::backend::syntax::Syntax;
+
+    pub(crate) const STATE: usize = 1;
+    pub(crate) const KEY: usize = 2;
+    pub(crate) const GENERATION: usize = 3;
+    pub(crate) const OWNER: usize = 4;
+    pub(crate) const TOKEN: usize = 5;
+    pub(crate) const REQUEST: usize = 6;
+    pub(crate) const RESULT: usize = 7;
+    pub(crate) const ERROR: usize = 8;
+    pub(crate) const CONTENT: usize = 9;
+    pub(crate) const AGE: usize = 10;
+    pub(crate) const ENDS_AT: usize = 11;
+    pub(crate) const MAX_AGE: usize = 12;
+    pub(crate) const SEEN_AT: usize = 13;
+    pub(crate) const NOW: usize = 14;
+    pub(crate) const CLAIMS_FINGERPRINT: usize = 15;
+    pub(crate) const MESSAGE: usize = 16;
+    pub(crate) const EFFECT: usize = 17;
+
+    /// A claim has three of the columns. The others only have the right types.
+    pub(crate) const OF_CLAIM: &str =
+        "NULL, NULL, 0, 0, 0, NULL, result, NULL, NULL, 0, 0, 0, 0, 0, fingerprint, message_id, NULL";
+
+    pub(crate) fn of_ledger(sql: &Syntax) -> String {
+        format!(
+            "state, effect_key, generation, owner, token, request, result, error, fingerprint, age, ends_at, max_age, \
+             seen_at, {}, {}, message_id, effect",
+            sql.now, sql.no_bytes
+        )
+    }
+}
+
 impl OtherRow {
-    /// Reads a row that begins like a [`Record`]'s, and has the message's key and the effect's name in columns 16 and 17.
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {
-            message: row.text(16)?,
-            effect: row.text(17)?,
-            key: EffectKey::read(row, 2)?,
+            message: row.text(column::MESSAGE)?,
+            effect: row.text(column::EFFECT)?,
+            key: EffectKey::read(row, column::KEY)?,
         })
     }
 }
 
 impl Record {
-    pub(crate) const COLUMNS: &str = "state, effect_key, generation, owner, token, request, result, error, fingerprint, age, ends_at, max_age, seen_at";
-
-    /// Reads a row that has a nonce in column 0, then [`COLUMNS`](Self::COLUMNS), and the database's time in column 14.
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let state = row.text(1)?;
+        let state = row.text(column::STATE)?;
         let mut known = [
             LedgerState::Started,
             LedgerState::Rejected,
@@ -106,7 +137,7 @@ impl Record {
             LedgerState::Done,
         ]
         .into_iter();
-        let owner = row.number(4)?;
+        let owner = row.number(column::OWNER)?;
 
         // If the testing kit simulated a crash of the delivery that holds the lease, treat the lease as long over. A
         // test then waits neither for the lease to expire, nor for the call to become visible at the provider.
@@ -116,20 +147,21 @@ impl Record {
             state: known
                 .find(|known| known.name() == state)
                 .unwrap_or(LedgerState::Spoiled),
-            key: EffectKey::read(row, 2)?,
-            generation: row.number(3)?,
+            key: EffectKey::read(row, column::KEY)?,
+            generation: row.number(column::GENERATION)?,
             owner,
-            token: row.number(5)?,
-            request: row.text(6)?,
+            token: row.number(column::TOKEN)?,
+            request: row.text(column::REQUEST)?,
             // The stored result or, if there is none, the stored error.
-            result: row.optional_text(7)?.ok_or(row.text(8)?),
-            content: Content::read(row.optional_text(9)?.as_deref()),
+            result: row.optional_text(column::RESULT)?.ok_or(row.text(column::ERROR)?),
+            content: Content::read(row.optional_text(column::CONTENT)?.as_deref()),
             // Add the time since `seen_at` to the stored age. That is normally almost zero, but a cluster may have
             // rolled back the statement that brings `age` up to date.
-            age: span(row.number(10)?) + span(row.number(14)?.saturating_sub(row.number(13)?)),
-            ends_at: if is_long_over { 0 } else { row.number(11)? },
-            max_age: row.optional_number(12)?.map(span),
-            now: row.number(14)?,
+            age: span(row.number(column::AGE)?)
+                + span(row.number(column::NOW)?.saturating_sub(row.number(column::SEEN_AT)?)),
+            ends_at: if is_long_over { 0 } else { row.number(column::ENDS_AT)? },
+            max_age: row.optional_number(column::MAX_AGE)?.map(span),
+            now: row.number(column::NOW)?,
         })
     }
 

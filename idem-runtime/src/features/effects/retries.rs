@@ -41,7 +41,7 @@ async fn is_in_inbox<DB: Backend>(conn: &mut DB::Connection, ledger: LedgerSql) 
     // A handler's key need not be its message's id. So any message counts that has waited for the handler since the call.
     // That can only delay an alarm until those messages are done.
     for row in copies {
-        let consumer = DB::SYNTAX.text(&row.text(0)?);
+        let consumer = DB::SYNTAX.literal(&row.text(0)?);
         let earliest = row.number(1)?.saturating_sub(UNTIL_STORED);
         signs.push(format!("e.consumer = {consumer} AND e.ends_at >= {earliest}"));
     }

@@ -160,7 +160,7 @@ pub(crate) async fn find_letters<DB: Backend>(conn: &mut DB::Connection, key: Ef
     if message.starts_with('|') {
         selects.push(format!(
             "{select} AND (business_key = {} OR message_id IS NULL)",
-            sql.text(&message)
+            sql.literal(&message)
         ));
     } else {
         let mut consumer = String::new();
@@ -170,10 +170,10 @@ pub(crate) async fn find_letters<DB: Backend>(conn: &mut DB::Connection, key: Ef
             .pop()
         {
             consumer = row.text(0)?;
-            let of_consumer = format!("{select} AND consumer = {}", sql.text(&consumer));
+            let of_consumer = format!("{select} AND consumer = {}", sql.literal(&consumer));
             selects.push(format!(
                 "{of_consumer} AND message_id = {} UNION ALL {of_consumer} AND message_id IS NULL",
-                sql.text(&message)
+                sql.literal(&message)
             ));
         }
     }

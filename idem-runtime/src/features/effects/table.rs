@@ -211,8 +211,8 @@ impl<DB: Backend> Ledger<DB> {
 
     pub(crate) async fn of_messages(&self, keys: &[String], limit: u32) -> Result<Vec<Entry>, Error> {
         let consumers = consumers_in(&self.pool, "idem_effects").await?;
-        let consumers = one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
-        let keys = one_of("message_id", keys.iter().map(|key| DB::SYNTAX.text(key)));
+        let consumers = one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.literal(name)));
+        let keys = one_of("message_id", keys.iter().map(|key| DB::SYNTAX.literal(key)));
         self.entries(&self.status().await?, &format!("{consumers} AND {keys}"), limit)
             .await
     }
@@ -336,7 +336,7 @@ impl<DB: Backend> DeadLetters<DB> {
         let unsettled = format!("applied = {NOT_APPLIED} AND {status} IN {UNSETTLED}");
         let query = format!("SELECT DISTINCT message_id FROM idem_effects AS e WHERE {unsettled}");
         let keys = self.keys_of_others(&letters, select(&self.pool, &query, |row| row.text(0)).await?);
-        let of_others = one_of("e.message_id", keys.await?.iter().map(|key| DB::SYNTAX.text(key)));
+        let of_others = one_of("e.message_id", keys.await?.iter().map(|key| DB::SYNTAX.literal(key)));
         let condition = format!(
             "applied = {NOT_APPLIED} AND {status} <> 'applied' \
              AND ((e.consumer, e.message_id) IN (SELECT {ACTION} FROM idem_dead_letters WHERE {letters}) \

@@ -71,7 +71,7 @@ impl<DB: Backend> FinishedMessages<DB> {
     /// Returns the digests of the newest `limit` messages that have this ordering key, or one of these ids or claims. Returns
     /// `None` if the table is missing, or the user may not read it.
     pub(crate) async fn find(&self, key: &[u8], ids: &[String], limit: usize) -> Result<Option<Vec<String>>, Error> {
-        let ids = one_of("message_id", ids.iter().map(|id| DB::SYNTAX.text(id)));
+        let ids = one_of("message_id", ids.iter().map(|id| DB::SYNTAX.literal(id)));
         let select = format!(
             "SELECT digest FROM ( \
                SELECT * FROM (SELECT digest, kept_at FROM idem_finished WHERE key_hash = {} ORDER BY kept_at DESC LIMIT {limit}) AS by_key \
@@ -94,7 +94,7 @@ impl<DB: Backend> FinishedMessages<DB> {
                CASE WHEN is_whole = 1 THEN length(headers) + length(payload) END, substr(payload, 1, {payload_bytes}), \
                handler, rerun_at, arrival, has_ledger \
              FROM idem_finished WHERE {} AND version = {VERSION}",
-            one_of("digest", digests.iter().map(|digest| DB::SYNTAX.text(digest)))
+            one_of("digest", digests.iter().map(|digest| DB::SYNTAX.literal(digest)))
         );
         let rows = autonomous::run_on_or(&self.pool, select, Error::at_finished)
             .await?

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::script::Script;
 use crate::error::Error;
 use crate::features::finished::row::NewMessage;
 use crate::protocol::autonomous::{self, Transaction};
@@ -28,7 +29,7 @@ impl<DB: Backend> FinishedMessages<DB> {
     pub async fn keep(&self, messages: Vec<NewMessage>, time: Duration) -> Result<(), Error> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         for insert in NewMessage::inserts(DB::SYNTAX, messages, time) {
-            autonomous::write(&mut guard, insert, Error::at_finished).await?;
+            autonomous::send_or(&mut guard, Script::committed(insert), Error::at_finished).await?;
         }
         Ok(())
     }
@@ -49,7 +50,7 @@ impl<DB: Backend> FinishedMessages<DB> {
         };
         let insert = NewMessage::inserts(DB::SYNTAX, vec![message], Duration::ZERO).pop();
         let mut tx = Transaction::begin(&self.pool).await?;
-        let inserted = DB::run_bound(tx.connection(), insert.unwrap_or_default()).await;
+        let inserted = DB::query(tx.connection(), insert.unwrap_or_default()).await;
         tx.roll_back().await;
         inserted.map(drop).map_err(Error::at_finished)
     }

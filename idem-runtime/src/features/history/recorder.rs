@@ -128,16 +128,16 @@ impl<'w> Recorder<'w> {
     }
 
     fn values(&self, sql: &Syntax, action: Action, subject: &Subject) -> String {
-        let text = |text: &Option<String>| sql.text_or_null(text.as_deref());
+        let text = |text: &Option<String>| sql.literal_or_null(text.as_deref());
         // Leave out a key that is too long for its column. A dead letter that never got a claim takes its id from a
         // header, which may have any length.
         let key = subject.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES);
         let values = [
             sql.now.to_owned(),
-            sql.text(self.who),
-            sql.text(action.name()),
+            sql.literal(self.who),
+            sql.literal(action.name()),
             text(&subject.consumer),
-            sql.text_or_null(key),
+            sql.literal_or_null(key),
             text(&subject.business_key),
             or_null(subject.letter),
             text(&subject.effect),

@@ -49,8 +49,8 @@ impl RequestKeys {
     }
 
     fn row(&self, key: &str) -> String {
-        let consumer = self.sql.text(&self.consumer);
-        let key = self.sql.text(key);
+        let consumer = self.sql.literal(&self.consumer);
+        let key = self.sql.literal(key);
         format!("consumer = {consumer} AND message_id = {key}")
     }
 
@@ -71,8 +71,8 @@ impl RequestKeys {
         format!(
             "INSERT INTO processed_messages (consumer, message_id, processed_at, fingerprint, result) \
              SELECT {}, {}, {}, {}, {answer} {} WHERE {condition} {} {update}",
-            sql.text(&self.consumer),
-            sql.text(&self.reservation()),
+            sql.literal(&self.consumer),
+            sql.literal(&self.reservation()),
             sql.timestamp,
             (sql.fingerprint)(content),
             sql.no_table,
@@ -167,9 +167,9 @@ impl RequestKeys {
         let select = format!(
             "SELECT message_id FROM {} WHERE consumer = {} AND message_id > {} AND message_id < {} AND result = {}",
             self.table,
-            sql.text(&self.consumer),
-            sql.text(&format!("{scope}|")),
-            sql.text(&format!("{scope}}}")),
+            sql.literal(&self.consumer),
+            sql.literal(&format!("{scope}|")),
+            sql.literal(&format!("{scope}}}")),
             values.text(response),
         );
         values.statement(select)

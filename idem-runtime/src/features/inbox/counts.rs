@@ -25,7 +25,7 @@ impl<DB: Backend> Queue<DB> {
         let select = format!(
             "SELECT handler, count(*) FROM idem_inbox {} WHERE queue = {} AND handler > '' GROUP BY handler",
             DB::INBOX.due_index,
-            DB::SYNTAX.text(self.name())
+            DB::SYNTAX.literal(self.name())
         );
         let rows = run_by_index(&self.pool, &[select]).await?.rows;
         read(&rows, |row| Ok((row.text(0)?, row.number(1)?.unsigned_abs())))
@@ -55,7 +55,7 @@ impl<DB: Backend> Queue<DB> {
         let copies = format!(
             "idem_inbox {} WHERE queue = {} AND handler > ''",
             DB::INBOX.due_index,
-            DB::SYNTAX.text(self.name())
+            DB::SYNTAX.literal(self.name())
         );
         let mut questions = vec![
             Question::new(every, exists(&copies)),

@@ -148,7 +148,7 @@ impl Entry {
     /// it are optional, so a failure leaves the keys unknown.
     pub async fn find_keys<DB: Backend>(pool: &Pool<DB>, entries: &mut [Self]) {
         for chunk in entries.chunks_mut(MOST_IDS) {
-            let ids = one_of("received_id", chunk.iter().map(|entry| DB::SYNTAX.text(&entry.id)));
+            let ids = one_of("received_id", chunk.iter().map(|entry| DB::SYNTAX.literal(&entry.id)));
             let query =
                 format!("SELECT consumer, received_id, message_id FROM idem_errors WHERE {ids} ORDER BY failed_at");
             let known = select(pool, query, |row| Ok(((row.text(0)?, row.text(1)?), row.text(2)?)));
@@ -425,7 +425,7 @@ impl Filter {
         let Some(topics) = &self.topics else {
             return has_state;
         };
-        let has_topic = one_of("topic", topics.iter().map(|topic| sql.text(topic)));
+        let has_topic = one_of("topic", topics.iter().map(|topic| sql.literal(topic)));
         format!("{has_state} AND {has_topic}")
     }
 }

@@ -8,9 +8,9 @@ pub(super) async fn handlers<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
     let sql = DB::SYNTAX;
     let mut conditions = Vec::new();
     for queue in names::<DB>(conn, "queue", "1 = 1").await? {
-        let of_queue = format!("queue = {}", sql.text(&queue));
+        let of_queue = format!("queue = {}", sql.literal(&queue));
         for handler in names::<DB>(conn, "handler", &of_queue).await? {
-            conditions.push(format!("{of_queue} AND handler = {}", sql.text(&handler)));
+            conditions.push(format!("{of_queue} AND handler = {}", sql.literal(&handler)));
         }
     }
     Ok(conditions)

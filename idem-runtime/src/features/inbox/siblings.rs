@@ -46,8 +46,8 @@ impl<DB: Backend> Queue<DB> {
         let waiting = format!(
             "idem_inbox AS w {} WHERE w.queue = {} AND {} AND w.due_at > (SELECT {} + {}) AND w.state = '{}' AND w.owner = 0",
             DB::INBOX.due_index,
-            sql.text(self.name()),
-            one_of("w.handler", siblings.handlers.iter().map(|name| sql.text(name))),
+            sql.literal(self.name()),
+            one_of("w.handler", siblings.handlers.iter().map(|name| sql.literal(name))),
             sql.now,
             siblings.due_after.as_millis(),
             State::Behind.name(),
@@ -65,9 +65,9 @@ impl<DB: Backend> Queue<DB> {
         for order in siblings.orders {
             goes_first.push(format!(
                 "WHEN l.handler = {} AND w.handler = {} AND NOT ({}) THEN 1",
-                sql.text(order.earlier),
-                sql.text(order.later),
-                one_of("w.topic", order.except.iter().map(|kind| sql.text(kind))),
+                sql.literal(order.earlier),
+                sql.literal(order.later),
+                one_of("w.topic", order.except.iter().map(|kind| sql.literal(kind))),
             ));
         }
         let sibling = format!(

@@ -6,6 +6,7 @@ use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
+use crate::backend::script::Script;
 use crate::backend::statement::Statement;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
@@ -52,12 +53,12 @@ async fn send<DB: Backend>(
     if statements.is_empty() {
         return Ok(QueryResult::default());
     }
-    let committed = |statement: Statement| statement.wrap(|text| (DB::SYNTAX.committed)(&format!("{settings}{text}")));
-    let statements = Statement::join(statements.iter().cloned().map(Into::into).map(committed));
+    let statements = statements.iter().cloned().map(Into::into);
+    let script = Script::each_committed(statements.map(|statement| statement.wrap(|text| format!("{settings}{text}"))));
     let mut guard = ConnectionGuard::acquire(pool).await?;
     let mut conflicts = 0;
     loop {
-        match autonomous::send_or(&mut guard, &statements, Error::at_inbox).await {
+        match autonomous::send_or(&mut guard, script.clone(), Error::at_inbox).await {
             Err(error) if conflicts < 3 && is_conflict(&error) => conflicts += 1,
             Ok(result) if bytes > LARGE => {
                 guard.connection().shrink_buffers();

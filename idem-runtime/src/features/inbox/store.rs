@@ -13,7 +13,6 @@ use crate::features::inbox::queue::{MOST_ROWS, Queue};
 use crate::features::inbox::row::NewRow;
 use crate::features::inbox::statements::LARGE;
 use crate::protocol::autonomous::{self, Transaction};
-use crate::protocol::connection::ConnectionGuard;
 
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
@@ -29,13 +28,7 @@ impl<DB: Backend> Queue<DB> {
         if rows.len() > MOST_ROWS || rows.iter().any(is_large) {
             self.store_in_parts(rows).await?;
         } else if !rows.is_empty() {
-            let insert = self.insert(rows)?;
-            autonomous::write(
-                &mut ConnectionGuard::acquire(&self.pool).await?,
-                insert,
-                Error::at_inbox,
-            )
-            .await?;
+            autonomous::run_on_or(&self.pool, self.insert(rows)?, Error::at_inbox).await?;
         }
         wake(tenant_of(&self.pool).as_ref());
         if has_due_message {
@@ -51,7 +44,7 @@ impl<DB: Backend> Queue<DB> {
         while stored.is_ok() && !rows.is_empty() {
             let count = rows.iter().position(is_large).unwrap_or(rows.len());
             let insert = self.insert(rows.drain(..count.clamp(1, MOST_ROWS)).collect())?;
-            stored = DB::run_bound(tx.connection(), insert).await.map(drop);
+            stored = DB::query(tx.connection(), insert).await.map(drop);
         }
         tx.connection().shrink_buffers();
         tx.end(stored, Error::at_inbox).await
@@ -63,7 +56,7 @@ impl<DB: Backend> Queue<DB> {
         let row = NewRow::message(self.name(), "check", Event::new("check", &()).not_before(later))?;
         let insert = self.insert(vec![row])?;
         let mut tx = Transaction::begin(&self.pool).await?;
-        let inserted = DB::run_bound(tx.connection(), insert).await;
+        let inserted = DB::query(tx.connection(), insert).await;
         tx.roll_back().await;
         inserted.map(drop).map_err(Error::at_inbox)
     }

@@ -51,8 +51,8 @@ impl<DB: Backend> Queue<DB> {
         let oldest = format!(
             "FROM idem_inbox WHERE message_id > {} AND message_id < {} AND {} AND state <> 'delayed' \
              ORDER BY message_id LIMIT 1",
-            sql.text(&format!("{kind}@2")),
-            sql.text(&format!("{kind}@3")),
+            sql.literal(&format!("{kind}@2")),
+            sql.literal(&format!("{kind}@3")),
             self.is_in_queue()
         );
         let head = format!(
@@ -91,7 +91,7 @@ impl<DB: Backend> Queue<DB> {
         let sql = DB::SYNTAX;
         let upsert = format!(
             "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({}, 0, {}, {now}) {} ends_at = {now}",
-            sql.text(&self.schedule(schedule)),
+            sql.literal(&self.schedule(schedule)),
             milliseconds(last),
             (sql.or_update)("name"),
             now = sql.now,
@@ -122,7 +122,7 @@ impl<DB: Backend> Queue<DB> {
                 return Ok(false);
             }
             for insert in inserts {
-                DB::run_bound(tx.connection(), insert).await?;
+                DB::query(tx.connection(), insert).await?;
             }
             Ok(true)
         };
@@ -134,7 +134,7 @@ impl<DB: Backend> Queue<DB> {
 
     /// Returns an UPDATE that records the last of these ticks, and matches only if the recorded one is before the first.
     fn advance(&self, schedule: &str, ticks: RangeInclusive<SystemTime>) -> String {
-        let name = DB::SYNTAX.text(&self.schedule(schedule));
+        let name = DB::SYNTAX.literal(&self.schedule(schedule));
         let (first, last) = ticks.into_inner();
         format!(
             "UPDATE idem_leases SET token = {} WHERE name = {name} AND token < {}",

@@ -98,7 +98,7 @@ impl<DB: Backend> Outbox<DB> {
         let query = format!(
             "SELECT o.position FROM {examined} WHERE {} OR replace({headers}, {}, '') <> {headers} LIMIT {MOST}",
             one_of("o.id", ids),
-            DB::SYNTAX.text(&header)
+            DB::SYNTAX.literal(&header)
         );
         let positions = self.select(&query, |row| row.number(0)).await?;
 

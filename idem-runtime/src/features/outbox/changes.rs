@@ -85,7 +85,7 @@ pub(crate) async fn resend<DB: Backend>(
     let sql = DB::SYNTAX;
     let positions = one_of("position", copies.iter().map(|copy| copy.position));
     DB::query(conn, (DB::OUTBOX.lock_sent)(&positions)).await?;
-    let ids = one_of("o.id", copies.iter().map(|copy| sql.text(&copy.id)));
+    let ids = one_of("o.id", copies.iter().map(|copy| sql.literal(&copy.id)));
     let hashes = one_of("o.key_hash", copies.iter().map(|copy| copy.key_hash));
 
     // Find the events that need no resending, because they are in the outbox or were sent again. One statement reads

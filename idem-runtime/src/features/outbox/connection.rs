@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::backend::script::Script;
 use crate::backend::statement::Statement;
 use crate::features::outbox::queries::read_rows;
 use crate::util::sqlx_internals::timeout;
@@ -70,8 +71,7 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
             Some(held) => held,
             None => self.connect().await?,
         };
-        let statements = statements.into().wrap(DB::SYNTAX.committed);
-        let queried = autonomous::send_or(&mut guard, statements, Error::at_outbox);
+        let queried = autonomous::send_or(&mut guard, Script::committed(statements), Error::at_outbox);
         let result = self.in_time(purpose, queried).await;
 
         // After a timeout, the connection is in the middle of a request, and dropping the guard closes it. Whatever broke

@@ -2,6 +2,7 @@
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
+use crate::backend::script::Script;
 use crate::backend::statement::Statement;
 use crate::backend::tables::replicas::REPLICA_TABLES;
 use crate::error::Error;
@@ -17,9 +18,8 @@ pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statements: &[impl Into<Statement> + Clone + Sync],
 ) -> Result<QueryResult, Error> {
-    let statements = statements.iter().cloned().map(Into::into);
-    let statements = Statement::join(statements.map(|statement: Statement| statement.wrap(DB::SYNTAX.committed)));
-    autonomous::send_or(guard, statements, Error::at_replicas).await
+    let script = Script::each_committed(statements.iter().cloned());
+    autonomous::send_or(guard, script, Error::at_replicas).await
 }
 
 /// Whether the tables exist. Asking first keeps errors out of the server's log.

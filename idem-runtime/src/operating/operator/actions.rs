@@ -109,7 +109,7 @@ impl<DB: Backend> Actions<DB> {
 
     /// Builds the SQL condition that a dead letter or a history record has one of these keys or business keys.
     fn has_key(keys: &[String]) -> String {
-        let among = |column| one_of(column, keys.iter().map(|key| DB::SYNTAX.text(key)));
+        let among = |column| one_of(column, keys.iter().map(|key| DB::SYNTAX.literal(key)));
         format!("({} OR {})", among("message_id"), among("business_key"))
     }
 

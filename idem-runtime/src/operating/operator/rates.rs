@@ -4,6 +4,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::operations::Table;
+use crate::backend::script::Script;
 use crate::backend::syntax::one_of;
 
 /// How many claims a consumer has written in each of the last minutes.
@@ -40,7 +41,7 @@ pub(super) async fn read<DB: Backend>(
            WHERE {} AND processed_at > {} {days}) AS recent GROUP BY 1, 2",
         (sql.age)("processed_at"),
         table.name(),
-        one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name))),
+        one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.literal(name))),
         (sql.minutes_ago)(minutes),
     );
     let idle = |consumer| Rate {
@@ -50,7 +51,7 @@ pub(super) async fn read<DB: Backend>(
     };
     let mut rates: Vec<Rate> = consumers.into_iter().map(idle).collect();
     let mut conn = pool.acquire().await?;
-    for row in DB::query(&mut conn, DB::SYNTAX.read(&select)).await?.rows {
+    for row in DB::query(&mut conn, Script::read(select)).await?.rows {
         let consumer = row.text(0)?;
         let minutes_ago = row.count(1)? / 60;
         let Some(rate) = rates.iter_mut().find(|rate| rate.consumer == consumer) else {

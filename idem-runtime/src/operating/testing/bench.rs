@@ -278,8 +278,8 @@ async fn remove_rows<DB: Backend>(
     claims: &BTreeSet<(String, String)>,
 ) -> Result<(), Error> {
     for (consumer, key) in claims {
-        let consumer = DB::SYNTAX.text(consumer);
-        let key = DB::SYNTAX.text(key);
+        let consumer = DB::SYNTAX.literal(consumer);
+        let key = DB::SYNTAX.literal(key);
         let delete = format!("DELETE FROM {table} WHERE consumer = {consumer} AND message_id = {key}");
         match autonomous::run_on(pool, &delete).await {
             // Ignore a missing table. An effect with `no_ledger` does not need it, and any other delivery reports by

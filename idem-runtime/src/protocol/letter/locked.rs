@@ -100,8 +100,8 @@ impl LockedLetter {
             "UPDATE idem_dead_letters SET {MARK}, rate = {} \
              WHERE consumer = {} AND message_id = {} AND version = {next} AND state IN ('waiting', 'replay')",
             self.rate.map_or_else(|| "rate".to_owned(), |rate| rate.to_string()),
-            DB::SYNTAX.text(&self.consumer),
-            DB::SYNTAX.text(key),
+            DB::SYNTAX.literal(&self.consumer),
+            DB::SYNTAX.literal(key),
         );
         DB::query(conn, update).await.map(drop)
     }
@@ -165,8 +165,8 @@ impl LockedClaim {
             "INSERT INTO processed_messages (consumer, message_id, processed_at, fingerprint, result) \
              VALUES ({}, {}, {}, {}, '{NEW}') \
              {} version = processed_messages.version",
-            sql.text(consumer),
-            sql.text(key),
+            sql.literal(consumer),
+            sql.literal(key),
             sql.timestamp,
             or_null(fingerprint.map(|digest| (sql.fingerprint)(&digest.bytes))),
             (sql.or_update)("consumer, message_id"),
@@ -200,7 +200,7 @@ impl LockedClaim {
         let update = format!(
             "UPDATE processed_messages SET version = {}, result = {}, processed_at = {} WHERE {}",
             or_null(self.version),
-            DB::SYNTAX.text_or_null(if result.is_empty() { None } else { Some(result.as_str()) }),
+            DB::SYNTAX.literal_or_null(if result.is_empty() { None } else { Some(result.as_str()) }),
             DB::SYNTAX.timestamp,
             self.condition,
         );
@@ -217,5 +217,9 @@ impl LockedClaim {
 
 /// The condition for a claim's row.
 pub(crate) fn claim_row(sql: &Syntax, consumer: &str, key: &str) -> String {
-    format!("consumer = {} AND message_id = {}", sql.text(consumer), sql.text(key))
+    format!(
+        "consumer = {} AND message_id = {}",
+        sql.literal(consumer),
+        sql.literal(key)
+    )
 }

@@ -81,7 +81,7 @@ fn has_claims(table: &str, consumers: &BTreeSet<&str>) -> String {
     if consumers.is_empty() {
         return format!("EXISTS (SELECT FROM {table})");
     }
-    let names: Vec<String> = consumers.iter().map(|name| Postgres::SYNTAX.text(name)).collect();
+    let names: Vec<String> = consumers.iter().map(|name| Postgres::SYNTAX.literal(name)).collect();
     // The ORDER BY makes the planner use the primary key, instead of scanning the table in the hope of an early match.
     format!(
         "EXISTS (SELECT FROM unnest(ARRAY[{}]::text[]) AS wanted \

@@ -3,8 +3,8 @@
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::{Query as _, Row};
+use crate::databases::postgres::query::BOUND;
 use crate::databases::postgres::query::code;
-use crate::databases::postgres::syntax::BOUND;
 use crate::util::finding::Finding;
 
 /// Selects each of idem's tables that has a sequence and that this user may read: the table, its column, the sequence,

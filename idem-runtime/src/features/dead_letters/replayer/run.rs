@@ -142,7 +142,7 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// to the poll that all idle loops share.
     async fn rest(&self, letters: Option<u64>) {
         let consumers = self.handlers.values().flat_map(|handler| &handler.consumers);
-        let consumers = one_of("consumer", consumers.map(|consumer| DB::SYNTAX.text(consumer)));
+        let consumers = one_of("consumer", consumers.map(|consumer| DB::SYNTAX.literal(consumer)));
         let rows = format!("idem_dead_letters WHERE {consumers}");
         let is_marked = exists(&format!("{rows} AND state = 'replay'"));
         let condition = match letters {
@@ -269,7 +269,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));
         let consumers: Vec<&String> = consumers.iter().filter(is_open).collect();
         let of_consumer = |consumer: &String| {
-            let consumer = DB::SYNTAX.text(consumer);
+            let consumer = DB::SYNTAX.literal(consumer);
             format!(
                 "SELECT id FROM idem_dead_letters WHERE consumer = {consumer} AND state = 'replay' AND id > {after} {page}"
             )

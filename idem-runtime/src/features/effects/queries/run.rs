@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backend::claims::StoredClaim;
+use crate::backend::script::Script;
 use crate::backend::statement::{Statement, Value, Values};
 use crate::backend::tables::EFFECTS;
 use crate::backend::transactions::next_nonce;
 use crate::error::Error;
 use crate::features::effects::queries::Statements;
-use crate::features::effects::record::{OtherRow, Record};
+use crate::features::effects::record::{OtherRow, Record, column};
 use crate::protocol::autonomous;
 use crate::protocol::failpoints;
 use crate::protocol::slot::ConnectionSlot;
@@ -79,19 +80,15 @@ impl Statements {
             for (key, is_own) in [own].into_iter().chain(earlier) {
                 let is_messages = format!("consumer = {consumer} AND message_id = {}", values.key(&**key));
                 queries.push(format!(
-                    "SELECT CASE WHEN {is_own} THEN {first} ELSE {second} END, {}, {}, {}, message_id, effect {} \
+                    "SELECT CASE WHEN {is_own} THEN {first} ELSE {second} END, {} {} \
                      AND ({is_own} OR state NOT IN ('rejected', 'declined'))",
-                    Record::COLUMNS,
-                    sql.now,
-                    sql.no_bytes,
+                    column::of_ledger(sql),
                     (sql.by_key.rows)("idem_effects", &is_messages, "effect"),
                 ));
             }
         }
         for claim in self.claims(values) {
-            queries.push(format!(
-                "SELECT -{first}, NULL, NULL, 0, 0, 0, NULL, result, NULL, NULL, 0, 0, 0, 0, 0, fingerprint, message_id, NULL {claim}"
-            ));
+            queries.push(format!("SELECT -{first}, {} {claim}", column::OF_CLAIM));
         }
         queries
     }
@@ -110,48 +107,36 @@ impl Statements {
         let first = next_nonce();
         let second = next_nonce();
         let mut values = Values::default();
-        let mut queries = self.reads(&mut values, [first, second], matches!(change, Change::None));
-        if matches!(change, Change::None) {
-            // Only ask whether the ledger can be used.
-            queries.push(match DB::MAY_READ_LEDGER {
-                Some(may_read) => format!("SELECT -{second} WHERE {may_read}"),
-                None => format!("SELECT -{second} FROM ({}) AS ledger", EFFECTS.find(sql)),
-            });
-        }
-        let change = match change {
-            Change::None | Change::Look => None,
-            Change::First(change) | Change::Later(change) => Some(change.clone()),
-        };
-
-        let guard = slot.outside_transaction().await?;
-        let exchange = async {
-            match change {
-                Some(change) if change.is_fixed && guard.writes_at_once() => {
-                    autonomous::write(guard, change, Error::at_letters).await?;
-                    let read = values.fixed_statement(queries.join(" UNION ALL "));
-                    autonomous::outside_transaction(guard, Error::at_letters, |conn| DB::run_bound(conn, read)).await
-                }
-                change => {
-                    let change = change.map(|change| change.wrap(sql.committed));
-                    let read = Statement {
-                        is_fixed: change.is_some(),
-                        ..values.statement(sql.read(&queries.join("; ")))
-                    };
-                    autonomous::send(guard, Statement::join(change.into_iter().chain([read]))).await
-                }
+        let queries = self.reads(&mut values, [first, second], matches!(change, Change::None));
+        let mut read = values.statement(queries.join(sql.union));
+        let script = match change {
+            Change::None => {
+                // Only ask whether the ledger can be used.
+                let has_ledger = match DB::MAY_READ_LEDGER {
+                    Some(may_read) => format!("SELECT -{second} WHERE {may_read}"),
+                    None => format!("SELECT -{second} FROM ({}) AS ledger", EFFECTS.find(sql)),
+                };
+                let claims = (!queries.is_empty()).then_some(read);
+                Script::read(Statement::join(claims.into_iter().chain([has_ledger.into()])))
+            }
+            Change::Look => Script::read(read),
+            Change::First(change) | Change::Later(change) => {
+                read.is_fixed = change.is_fixed;
+                Script::committed(change).then(Script::read(read))
             }
         };
-        let result = failpoints::spared(Box::pin(exchange)).await?;
+        let guard = slot.outside_transaction().await?;
+        let result = failpoints::spared(Box::pin(autonomous::send(guard, script))).await?;
 
         // Sort the rows by the query that they answer.
         let seen = result.rows.iter().try_fold(Snapshot::default(), |mut seen, row| {
             match row.number(0)? {
                 found if found == first => seen.record = Some(Record::read(&**row)?),
                 found if found == -first => seen.claims.push(StoredClaim {
-                    key: row.text(16)?,
+                    key: row.text(column::MESSAGE)?,
                     version: None,
-                    fingerprint: row.optional_bytes(15)?,
-                    result: row.optional_text(7)?.map(String::into_bytes),
+                    fingerprint: row.optional_bytes(column::CLAIMS_FINGERPRINT)?,
+                    result: row.optional_text(column::RESULT)?.map(String::into_bytes),
                 }),
                 found if found == second => seen.others.push(OtherRow::read(&**row)?),
                 found if found == -second => seen.has_ledger = true,

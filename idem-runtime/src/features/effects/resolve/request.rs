@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::backend::Backend;
 use crate::backend::ledger::CLIENT;
+use crate::backend::script::Script;
 use crate::backend::transactions::next_nonce;
 use crate::error::Error;
 use crate::features::effects::effect::Failed;
@@ -68,13 +69,12 @@ impl HttpRequest {
     ) -> Result<(), Error> {
         // The query returns the nonce, a number used only once, and then the reservation's content and declined answer.
         let nonce = next_nonce();
-        let mut statements = DB::SYNTAX.read(&self.keys.read_reservation(nonce));
+        let mut script = Script::read(self.keys.read_reservation(nonce));
         if self.has_business_key() {
-            let reserve = (DB::SYNTAX.committed)(&self.keys.reserve(&self.digests.content));
-            statements = format!("{reserve}; {statements}");
+            script = Script::committed(self.keys.reserve(&self.digests.content)).then(script);
         }
 
-        let result = autonomous::send(slot.outside_transaction().await?, statements).await?;
+        let result = autonomous::send(slot.outside_transaction().await?, script).await?;
         let Some(row) = result.rows.last() else {
             // The key is not reserved.
             return Ok(());

@@ -22,7 +22,7 @@ impl<DB: Backend> Subscription<DB> {
         let queue = format!(
             "idem_inbox {} WHERE queue = {}",
             DB::INBOX.due_index,
-            sql.text(self.queue.name())
+            sql.literal(self.queue.name())
         );
         let mut questions = Vec::new();
 
@@ -37,7 +37,7 @@ impl<DB: Backend> Subscription<DB> {
             questions.push(Question::new(self.lease, format!("NOT {any}")));
         }
 
-        let handlers = one_of("handler", handlers.iter().map(|handler| sql.text(handler)));
+        let handlers = one_of("handler", handlers.iter().map(|handler| sql.literal(handler)));
         let rows = format!("{queue} AND {handlers}");
         let due = format!("{rows} AND due_at <= {} AND version <= {VERSION}", sql.soon);
         questions.push(Question::new(every, exists(&due)));

@@ -127,7 +127,7 @@ impl<DB: Backend> Subscription<DB> {
             let assignments = format!(
                 "is_fresh = {rank}, error = {}, due_at = {now} + \
                    CASE WHEN {now} - waits_from < 120000 THEN 1000 + ({now} - waits_from) / 4 ELSE 30000 END",
-                DB::SYNTAX.text(&held_up_by(handler))
+                DB::SYNTAX.literal(&held_up_by(handler))
             );
             let rows = format!(
                 "{} AND lane IS NOT NULL AND {}",

@@ -228,7 +228,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     fn be_present(&self, time: Duration) -> String {
         let sql = DB::SYNTAX;
         let owner = self.owner;
-        let name = sql.text(&self.presence);
+        let name = sql.literal(&self.presence);
         let end = format!("{} + {}", sql.now, time.as_millis());
         format!(
             "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, {owner}, 1, {end}) {} ends_at = {end}",

@@ -267,7 +267,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         } else {
             one_of(
                 "o.aggregatetype",
-                skipped.topics.iter().map(|topic| DB::SYNTAX.text(topic)),
+                skipped.topics.iter().map(|topic| DB::SYNTAX.literal(topic)),
             )
         };
 

@@ -108,7 +108,7 @@ pub(super) async fn record<DB: Backend>(
 /// match both position and id, because a server that lost commits hands out the same positions again.
 fn remove<DB: Backend>(settings: &Settings, confirmed: &[&QueuedEvent]) -> String {
     let positions = one_of("position", confirmed.iter().map(|queued| queued.position));
-    let ids = confirmed.iter().map(|queued| DB::SYNTAX.text(queued.event.id()));
+    let ids = confirmed.iter().map(|queued| DB::SYNTAX.literal(queued.event.id()));
     let events = format!("{positions} AND {}", one_of("id", ids));
     let delete = (DB::OUTBOX.delete)("outbox", &events);
     if settings.keep_sent.is_none() {

@@ -152,7 +152,7 @@ impl<DB: Backend> Actions<DB> {
     /// Whether this consumer's namespace was adopted, and nobody has paused or resumed the consumer since.
     #[doc(hidden)]
     pub async fn is_as_adopted(&self, address: &replicas::Address) -> Result<bool, Error> {
-        let actions = [Action::Adopt, Action::Pause, Action::Resume].map(|action| DB::SYNTAX.text(action.name()));
+        let actions = [Action::Adopt, Action::Pause, Action::Resume].map(|action| DB::SYNTAX.literal(action.name()));
         let records = self.records(&one_of("action", actions), 1000).await?;
         let latest = records.into_iter().flatten().find(|record| {
             let subject = record.consumer.as_deref().unwrap_or_default();
@@ -229,7 +229,7 @@ impl<DB: Backend> Actions<DB> {
                 let address = replicas::Address::new(&to.service, &to.name, &to.queue);
                 statements.push(insert_pause::<DB>([&address], None, &self.who, (&why).into()));
             }
-            let services = moves.iter().map(|(from, _)| sql.text(&from.service));
+            let services = moves.iter().map(|(from, _)| sql.literal(&from.service));
             statements.push(format!("DELETE FROM idem_pauses WHERE {}", one_of("service", services)));
         } else if !moves.is_empty() {
             let what = "the copied work cannot be paused, because the table `idem_pauses` cannot be used";
@@ -243,7 +243,7 @@ impl<DB: Backend> Actions<DB> {
             let names = plan.handlers.iter().chain(moves.iter().map(|(from, _)| &from.name));
             statements.push(format!(
                 "UPDATE idem_dead_letters SET state = 'dead', revision = revision + 1 WHERE state = 'replay' AND {}",
-                one_of("consumer", names.map(|name| sql.text(name)))
+                one_of("consumer", names.map(|name| sql.literal(name)))
             ));
         }
         if plan.has_outbox && autonomous::exists(&mut guard, &BLOCKS).await? {
@@ -253,7 +253,7 @@ impl<DB: Backend> Actions<DB> {
             statements.push(format!(
                 "DELETE FROM idem_outbox_blocks; INSERT INTO idem_outbox_blocks (position, key_hash, error) \
                  SELECT position, key_hash, {} FROM outbox",
-                sql.text(&format!("it was waiting when this database was {why}"))
+                sql.literal(&format!("it was waiting when this database was {why}"))
             ));
         }
         Ok(statements)

@@ -191,7 +191,7 @@ impl<DB: Backend> Actions<DB> {
         let query = format!(
             "SELECT id, payload, corrected FROM idem_dead_letters WHERE consumer = {} AND id <> {id} \
                AND length(corrected) = {length} ORDER BY id DESC LIMIT {MOST_COMPARED}",
-            DB::SYNTAX.text(&plan.contents.letter.consumer)
+            DB::SYNTAX.literal(&plan.contents.letter.consumer)
         );
         let read = |row: &dyn Row| Ok((row.number(0)?, row.optional_bytes(1)?, row.optional_bytes(2)?));
         let mut corrections = select(&self.pool, &query, read).await?;

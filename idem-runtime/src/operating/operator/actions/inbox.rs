@@ -193,18 +193,18 @@ impl<DB: Backend> Actions<DB> {
     async fn end_retries(&self, copies: &[Entry]) {
         let sql = DB::SYNTAX;
         for copies in copies.chunk_by(|one, next| one.handler == next.handler) {
-            let keys = copies.iter().filter_map(|copy| Some(sql.text(copy.key.as_deref()?)));
+            let keys = copies.iter().filter_map(|copy| Some(sql.literal(copy.key.as_deref()?)));
             let keys: Vec<String> = keys.collect();
             let Some(handler) = copies[0].handler.as_deref().filter(|_| !keys.is_empty()) else {
                 continue;
             };
             // Each version of a key has its own count, and the others may still be retried.
-            let ids = one_of("e.received_id", copies.iter().map(|copy| sql.text(&copy.id)));
+            let ids = one_of("e.received_id", copies.iter().map(|copy| sql.literal(&copy.id)));
             let delete = format!(
                 "DELETE FROM idem_attempts WHERE consumer = {} AND {} AND EXISTS (SELECT 1 FROM idem_errors AS e \
                  WHERE e.consumer = idem_attempts.consumer AND e.message_id = idem_attempts.message_id \
                    AND e.version = idem_attempts.version AND {ids})",
-                sql.text(handler),
+                sql.literal(handler),
                 one_of("message_id", keys)
             );
             autonomous::run_on(&self.pool, delete).await.ok();

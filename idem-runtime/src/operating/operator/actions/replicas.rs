@@ -89,7 +89,7 @@ impl<DB: Backend> Actions<DB> {
 
     /// Ends a handler's pauses on all sources of this service. The pauses of whole sources stay.
     pub async fn resume_handler(&self, service: &str, handler: &str) -> Result<Applied, ActionError> {
-        let [service, own] = [service, handler].map(|text| DB::SYNTAX.text(&name(text)));
+        let [service, own] = [service, handler].map(|text| DB::SYNTAX.literal(&name(text)));
         let delete = format!("DELETE FROM idem_pauses WHERE service = {service} AND handler = {own} AND handler <> ''");
         self.change_replicas(delete, Action::Resume, Some(handler), "").await
     }
@@ -207,8 +207,8 @@ pub(super) fn insert_pause<'a, DB: Backend>(
     options: PauseOptions<'_>,
 ) -> String {
     let sql = DB::SYNTAX;
-    let who = sql.text(who);
-    let reason = sql.text(options.why);
+    let who = sql.literal(who);
+    let reason = sql.literal(options.why);
     let version = Pause::version(options.overtake);
     let row = |address| {
         let key = key::<DB>(address, handler).join(", ");
@@ -238,5 +238,5 @@ fn is_reported(replicas: &Replicas, address: &Address, handler: Option<&str>) ->
 /// Returns the primary key of a pause as SQL literals: service, consumer, queue and handler.
 fn key<DB: Backend>(address: &Address, handler: Option<&str>) -> [String; 4] {
     let handler = name(handler.unwrap_or_default());
-    [&address.service, &address.consumer, &address.queue, &handler].map(|text| DB::SYNTAX.text(text))
+    [&address.service, &address.consumer, &address.queue, &handler].map(|text| DB::SYNTAX.literal(text))
 }

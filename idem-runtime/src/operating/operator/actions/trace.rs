@@ -205,7 +205,7 @@ impl<DB: Backend> Actions<DB> {
         let lanes = guard.run(|conn| async move {
             let mut lanes = Vec::new();
             for queue in names::<DB>(conn, "queue", "1 = 1").await? {
-                let of_queue = format!("queue = {}", DB::SYNTAX.text(&queue));
+                let of_queue = format!("queue = {}", DB::SYNTAX.literal(&queue));
                 let handlers = names::<DB>(conn, "handler", &of_queue).await?;
                 lanes.extend(handlers.iter().map(|handler| lane(&queue, handler, text.as_bytes())));
             }
@@ -249,8 +249,8 @@ impl<DB: Backend> Actions<DB> {
     async fn trace_letters(&self, spellings: &[String], keys: &Keys, trace: &mut Trace) -> Result<(), Error> {
         let sql = DB::SYNTAX;
         let consumers = consumers_in(&self.pool, LETTERS.name).await?;
-        let consumers = one_of("consumer", consumers.iter().map(|name| sql.text(name)));
-        let mut conditions = vec![one_of("message_id", keys.all().iter().map(|key| sql.text(key)))];
+        let consumers = one_of("consumer", consumers.iter().map(|name| sql.literal(name)));
+        let mut conditions = vec![one_of("message_id", keys.all().iter().map(|key| sql.literal(key)))];
 
         // No index has the id of a letter without a key, or a business key. So only look for those that may exist.
         let messages = trace.finished.iter().filter(|message| message.may_be_dead());
@@ -258,12 +258,15 @@ impl<DB: Backend> Actions<DB> {
         let ids: Vec<String> = spellings
             .iter()
             .chain(ids)
-            .map(|id| has_id(sql, &sql.text(id)))
+            .map(|id| has_id(sql, &sql.literal(id)))
             .collect();
         conditions.push(format!("message_id IS NULL AND ({})", ids.join(" OR ")));
         let given_up = trace.claims.iter().filter(|claim| claim.state == State::GivenUp);
         let business_keys = given_up.filter(|claim| claim.key.starts_with('|'));
-        conditions.push(one_of("business_key", business_keys.map(|claim| sql.text(&claim.key))));
+        conditions.push(one_of(
+            "business_key",
+            business_keys.map(|claim| sql.literal(&claim.key)),
+        ));
 
         for condition in conditions {
             let columns = Letter::COLUMNS;

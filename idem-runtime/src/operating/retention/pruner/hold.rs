@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::backend::inbox::{indexed, names};
 use crate::backend::letters::span;
+use crate::backend::script::Script;
 use crate::backend::syntax::one_of;
 use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
@@ -21,16 +22,16 @@ pub(super) async fn windows<DB: Backend>(
 ) -> Result<Windows, Error> {
     let sql = DB::SYNTAX;
     let failed = |error| Error::database(Step::Prune)(error);
-    let found = autonomous::send_or(guard, (sql.committed)(&INBOX_TABLE.find(sql)), failed).await?;
+    let found = autonomous::send_or(guard, Script::committed(INBOX_TABLE.find(sql)), failed).await?;
     if found.rows.is_empty() {
         return Ok(windows.clone());
     }
     reach::check(guard, &[INBOX_TABLE.name], Step::Prune).await?;
     let queues = guard.run(|conn| names::<DB>(conn, "queue", "1 = 1")).await;
     let queues = queues.map_err(Error::at_inbox)?;
-    let queues = one_of("queue", queues.iter().map(|queue| sql.text(queue)));
+    let queues = one_of("queue", queues.iter().map(|queue| sql.literal(queue)));
     let absent = absent_handlers(guard, &queues).await?;
-    let is_absent = one_of("handler", absent.iter().map(|handler| sql.text(handler)));
+    let is_absent = one_of("handler", absent.iter().map(|handler| sql.literal(handler)));
 
     let select = indexed::<DB>(&select_ages::<DB>(&queues, &is_absent));
     let mut age = 0;
@@ -45,7 +46,7 @@ pub(super) async fn windows<DB: Backend>(
             "SELECT {} - min(waits_from) FROM idem_inbox {} WHERE {queues} AND handler = {}",
             sql.now,
             DB::INBOX.due_index,
-            sql.text(&handler)
+            sql.literal(&handler)
         ));
         for row in autonomous::send_or(guard, select, Error::at_inbox).await?.rows {
             let own_age = row.number(0).map_err(failed)?;
@@ -61,7 +62,7 @@ async fn absent_handlers<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, queue
     let copies = guard.run(|conn| async move {
         let mut copies = Vec::new();
         for queue in names::<DB>(conn, "queue", queues).await? {
-            let of_queue = format!("queue = {} AND handler > ''", DB::SYNTAX.text(&queue));
+            let of_queue = format!("queue = {} AND handler > ''", DB::SYNTAX.literal(&queue));
             let handlers = names::<DB>(conn, "handler", &of_queue).await?;
             copies.extend(handlers.into_iter().map(|handler| (queue.clone(), handler)));
         }

@@ -27,7 +27,7 @@ pub(super) struct KeptMessages {
 
 /// Builds the SQL condition that the message with this key has caused a kept message.
 pub(super) fn is_caused_by(sql: &Syntax, key: &str) -> String {
-    has_header(sql, CAUSATION_ID, &sql.text(&from_key(key)))
+    has_header(sql, CAUSATION_ID, &sql.literal(&from_key(key)))
 }
 
 impl KeptMessages {
@@ -40,10 +40,10 @@ impl KeptMessages {
     ) -> Result<Self, Error> {
         const DIGESTS: &str = "SELECT digest FROM idem_finished WHERE";
         let sql = DB::SYNTAX;
-        let ids = one_of("message_id", stored.iter().map(|key| sql.text(key)));
+        let ids = one_of("message_id", stored.iter().map(|key| sql.literal(key)));
         let hashes = one_of("key_hash", keys.iter().map(|key| hash_of_key(key.as_bytes())));
         let query = match consumer {
-            Some(handler) => format!("{DIGESTS} {ids} AND handler = {}", sql.text(handler)),
+            Some(handler) => format!("{DIGESTS} {ids} AND handler = {}", sql.literal(handler)),
             None => format!("{DIGESTS} {ids} UNION {DIGESTS} {hashes}"),
         };
         let digests = select(pool, &query, |row| row.text(0)).await?;
@@ -88,13 +88,13 @@ impl KeptMessages {
     /// Builds SQL conditions for the dead letters and the rows of the inbox that have one of the ordering keys.
     pub(super) fn with_ordering_key(&self, sql: &Syntax) -> impl Iterator<Item = String> {
         let keys = self.ordering_keys.iter();
-        keys.map(|key| has_header(sql, EVENT_KEY, &sql.text(key)))
+        keys.map(|key| has_header(sql, EVENT_KEY, &sql.literal(key)))
     }
 
     /// Builds SQL conditions for the messages' dead letters that have no key.
     pub(super) fn keyless_letters(&self, sql: &Syntax) -> impl Iterator<Item = String> {
         let messages = self.named.iter();
         let messages = messages.filter(|message| message.may_be_dead() && !message.id.is_empty());
-        messages.map(|message| has_id(sql, &sql.text(&message.id)))
+        messages.map(|message| has_id(sql, &sql.literal(&message.id)))
     }
 }

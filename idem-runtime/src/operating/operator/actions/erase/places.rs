@@ -57,7 +57,7 @@ impl Place {
     fn has_key<DB: Backend>(&self, key: &str) -> String {
         let sql = DB::SYNTAX;
         let stored = stored_forms(key);
-        let is_stored = one_of("message_id", stored.iter().map(|form| sql.text(form)));
+        let is_stored = one_of("message_id", stored.iter().map(|form| sql.literal(form)));
         match self.table {
             "idem_outbox_sent" => events(sql, &[key], [key]),
             "idem_finished" => format!(
@@ -66,8 +66,12 @@ impl Place {
                 is_caused_by(sql, key)
             ),
             "idem_history" => Actions::<DB>::has_key(&stored),
-            "idem_dead_letters" => format!("{} OR {}", Actions::<DB>::has_key(&stored), has_id(sql, &sql.text(key))),
-            "idem_errors" => format!("{is_stored} OR received_id = {}", sql.text(key)),
+            "idem_dead_letters" => format!(
+                "{} OR {}",
+                Actions::<DB>::has_key(&stored),
+                has_id(sql, &sql.literal(key))
+            ),
+            "idem_errors" => format!("{is_stored} OR received_id = {}", sql.literal(key)),
             _ => is_stored,
         }
     }
@@ -120,7 +124,7 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             Some(consumer) => vec![consumer.to_owned()],
             None => consumers_in(self.pool, table).await?,
         };
-        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
+        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.literal(text)));
         let mut rows = among("message_id", &self.stored);
         // The consumers are only listed so that the index can be used. If the list may be truncated, leave it out,
         // because the erasure would otherwise miss rows.
@@ -137,7 +141,7 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             if self.consumer.is_none_or(|consumer| consumer == handler) {
                 conditions.push(format!(
                     "consumer = {} AND {}",
-                    DB::SYNTAX.text(handler),
+                    DB::SYNTAX.literal(handler),
                     has_key(&keys)
                 ));
             }
@@ -155,7 +159,7 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
     fn restrict_to_consumer(&self, condition: &str) -> String {
         let consumer = self
             .consumer
-            .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
+            .map(|name| format!(" AND consumer = {}", DB::SYNTAX.literal(name)));
         format!("({condition}){} AND id > 0", consumer.unwrap_or_default())
     }
 }
@@ -166,10 +170,10 @@ fn events<'a>(sql: &Syntax, keys: &[&str], causes: impl IntoIterator<Item = &'a 
     let ids = keys.iter().filter_map(|key| key.parse::<EventId>().ok());
     let mut conditions = vec![
         one_of("id", ids.map(|id| format!("'{id}'"))),
-        one_of("aggregateid", keys.iter().map(|key| sql.text(key))),
+        one_of("aggregateid", keys.iter().map(|key| sql.literal(key))),
     ];
     for cause in causes {
-        let header = sql.text(&format!(
+        let header = sql.literal(&format!(
             "\"{CAUSATION_ID}\":{}",
             serde_json::Value::from(from_key(cause))
         ));
@@ -257,10 +261,10 @@ impl Search {
 
         // An error may be stored under the id that the message arrived with, instead of its key.
         if let Some(rows) = wanted.rows_in("idem_errors").await? {
-            let ids = one_of("received_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
+            let ids = one_of("received_id", wanted.keys.iter().map(|key| DB::SYNTAX.literal(key)));
             let consumer = wanted
                 .consumer
-                .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
+                .map(|name| format!(" AND consumer = {}", DB::SYNTAX.literal(name)));
             let condition = format!("({rows} OR {ids}{})", consumer.unwrap_or_default());
             self.add("last error", "idem_errors", condition, None);
         }
@@ -284,7 +288,10 @@ impl Search {
         }
 
         // Match a dead letter by the id that its message arrived with, or by its keys.
-        let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
+        let ids = wanted
+            .keys
+            .iter()
+            .map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.literal(key)));
         let mut conditions: Vec<String> = ids.chain([wanted.has_key()]).collect();
         conditions.extend(wanted.kept.keyless_letters(DB::SYNTAX));
         conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
@@ -354,7 +361,7 @@ impl Search {
     async fn inbox<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if wanted.exists("idem_inbox").await? {
             let ids = wanted.keys.iter().copied().chain(wanted.kept.ids());
-            let mut conditions = vec![one_of("message_id", ids.map(|id| DB::SYNTAX.text(id)))];
+            let mut conditions = vec![one_of("message_id", ids.map(|id| DB::SYNTAX.literal(id)))];
             conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
             self.unfinished.push(BlockerQuery {
                 select: format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", any_of(&conditions)),
@@ -366,7 +373,7 @@ impl Search {
 
     /// Adds the statement that clears the content of the kept messages.
     fn finished<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) {
-        let digests: Vec<String> = wanted.kept.digests().map(|digest| DB::SYNTAX.text(digest)).collect();
+        let digests: Vec<String> = wanted.kept.digests().map(|digest| DB::SYNTAX.literal(digest)).collect();
         if !digests.is_empty() {
             self.add(
                 "finished message",

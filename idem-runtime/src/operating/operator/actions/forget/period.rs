@@ -210,7 +210,7 @@ async fn remove<DB: Backend>(
 /// Returns the FROM and WHERE clauses for those claims of processed messages that meet `condition` and have one of these keys.
 pub(crate) fn done_claims<DB: Backend>(table: Table, condition: &str, keys: &[&str]) -> String {
     // Use plain constants. PostgreSQL would evaluate each conversion again for every row of the period.
-    let keys = one_of("message_id", keys.iter().map(|key| DB::SYNTAX.text(key)));
+    let keys = one_of("message_id", keys.iter().map(|key| DB::SYNTAX.literal(key)));
     format!("FROM {} WHERE {condition} AND {keys} AND {IS_DONE}", table.name())
 }
 

@@ -164,7 +164,7 @@ impl<DB: Backend> Actions<DB> {
         // Find the jobs that are running, or that still have dead letters waiting for their replay. Name the consumers
         // in the query, so that it can find those dead letters through an index. There are usually few.
         let consumers = consumers_in(&self.pool, "idem_dead_letters").await?;
-        let consumers = one_of("l.consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
+        let consumers = one_of("l.consumer", consumers.iter().map(|name| DB::SYNTAX.literal(name)));
         let condition = format!(
             "state = 'running' OR EXISTS (SELECT 1 FROM idem_dead_letters AS l JOIN idem_job_letters AS j \
                ON j.letter = l.id WHERE j.job = idem_jobs.id AND {consumers} AND {IS_MARKED})"

@@ -131,7 +131,7 @@ impl<DB: Backend> Actions<DB> {
             or_null(rate),
             u8::from(plan.names_one),
             plan.vanished,
-            sql.text(&self.who),
+            sql.literal(&self.who),
             (sql.returning)("id", "idem_jobs", "id = LAST_INSERT_ID()"),
             now = sql.now,
         );

@@ -46,7 +46,7 @@ impl<DB: Backend> Actions<DB> {
         }
         let stop = format!(
             "UPDATE idem_jobs SET state = 'stopped', stopped_by = {}, error = NULL WHERE id = {id} AND state <> 'stopped'",
-            DB::SYNTAX.text(&self.who)
+            DB::SYNTAX.literal(&self.who)
         );
         autonomous::run_on(&self.pool, &stop).await?;
 

@@ -127,20 +127,20 @@ impl RerunPlan {
             match contents.get(digest) {
                 Some(content) if planned.keys.iter().any(|key| removed.contains(key)) => {
                     copies.push(self.copy(planned, content));
-                    digests.push(sql.text(digest));
+                    digests.push(sql.literal(digest));
                     dispositions.push(Disposition::Done);
                 }
                 _ => dispositions.push(Disposition::Changed),
             }
         }
         if !copies.is_empty() {
-            DB::run_bound(conn, NewRow::insert(sql, &step[0].message.source, copies)).await?;
+            DB::query(conn, NewRow::insert(sql, &step[0].message.source, copies)).await?;
             // The `coalesce` keeps the planner from reading all of the handler's rows.
             let mark = format!(
                 "UPDATE idem_finished SET rerun_at = {} WHERE {} AND coalesce(handler, '') = {}",
                 sql.now,
                 one_of("digest", digests),
-                sql.text(&self.handler)
+                sql.literal(&self.handler)
             );
             DB::query(conn, mark).await?;
         }
@@ -173,7 +173,7 @@ async fn read_contents<DB: Backend>(
 ) -> sqlx::Result<HashMap<String, (Headers, Vec<u8>)>> {
     let digests = one_of(
         "digest",
-        step.iter().map(|planned| DB::SYNTAX.text(&planned.message.digest)),
+        step.iter().map(|planned| DB::SYNTAX.literal(&planned.message.digest)),
     );
     let select = format!("SELECT digest, headers, payload FROM idem_finished WHERE {digests} AND is_whole = 1");
     let mut contents = HashMap::new();
@@ -193,7 +193,7 @@ fn reopen_effects<DB: Backend>(handler: &str, keys: &[String]) -> String {
         "UPDATE idem_effects SET applied = {NOT_APPLIED}, ends_at = {} \
          WHERE consumer = {} AND {} AND state = 'done' AND owner = 0 AND NOT ({REPLACED})",
         sql.now,
-        sql.text(handler),
-        one_of("message_id", keys.iter().map(|key| sql.text(key)))
+        sql.literal(handler),
+        one_of("message_id", keys.iter().map(|key| sql.literal(key)))
     )
 }

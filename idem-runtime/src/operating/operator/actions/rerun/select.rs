@@ -145,7 +145,7 @@ impl<DB: Backend> Actions<DB> {
     /// message, and the messages that have no claim.
     async fn digests_in_period(&self, rerun: &Rerun, plan: &mut RerunPlan) -> Result<Vec<String>, ActionError> {
         let sql = DB::SYNTAX;
-        let handler = sql.text(&rerun.handler);
+        let handler = sql.literal(&rerun.handler);
         let claims = self
             .plan_forget_period(&rerun.handler, rerun.period.clone(), true)
             .await?;
@@ -157,7 +157,7 @@ impl<DB: Backend> Actions<DB> {
             // The `coalesce` keeps the planner from reading all of the handler's rows.
             let query = format!(
                 "SELECT message_id, digest FROM idem_finished WHERE {} AND coalesce(handler, '') = {handler} AND outcome <> '{}'",
-                one_of("message_id", keys.iter().map(|key| sql.text(key))),
+                one_of("message_id", keys.iter().map(|key| sql.literal(key))),
                 CallOutcome::Dead.name()
             );
             let rows = select(&self.pool, &query, |row| Ok((row.text(0)?, row.text(1)?))).await?;
