@@ -7,6 +7,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use futures_util::future::{BoxFuture, join_all};
+use idem::internal::Erase as _;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -104,7 +105,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             let token = Arc::new(());
             queue.collector = Arc::downgrade(&token);
             drop(queue);
-            tokio::spawn(Arc::clone(self).collect(token));
+            tokio::spawn(Arc::clone(self).collect(token).erased());
         }
     }
 
@@ -118,13 +119,14 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             };
             let batch = (self.run)(requests, callers);
             let gatherer = Arc::clone(&self);
-            tokio::spawn(async move {
+            let task = async move {
                 batch.await;
                 drop(token);
                 drop(permit);
                 // Requests may have waited for this batch's lanes.
                 gatherer.start_collector();
-            });
+            };
+            tokio::spawn(task.erased());
         }
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod codes;
 pub(crate) mod copies;
 #[doc(hidden)]
 pub mod decode;
+pub(crate) mod erased;
 #[doc(hidden)]
 pub(crate) mod finding;
 pub mod observe;

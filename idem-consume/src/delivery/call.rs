@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt as _;
 use idem::Backend;
+use idem::internal::Erase as _;
 use idem::internal::{Link, Stage};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -100,7 +101,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         } else {
             // Box the future, because otherwise it would enlarge the task of every message with one handler.
             let mut calls = std::mem::take(&mut self.calls);
-            let called = Box::pin(self.call_in_order(&mut calls)).await;
+            let called = self.call_in_order(&mut calls).erased().await;
             self.calls = calls;
             self.slot = called?;
         }
@@ -143,7 +144,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
 
         let pass = if start.may_make_way {
-            Box::pin(self.enter_or_make_way(entrance, &start)).await?
+            self.enter_or_make_way(entrance, &start).erased().await?
         } else {
             Some(self.enter(entrance, start.is_first).await?)
         };
@@ -181,10 +182,10 @@ impl<DB: Backend> Delivery<'_, DB> {
             has_failed: self.has_failed(),
         };
         if call.target.is_lagging && matches!(self.facts().inbox, Inbox::Available | Inbox::Tried) {
-            return Box::pin(self.run_lagging(call)).await;
+            return self.run_lagging(call).erased().await;
         }
         let result = match start.waiter {
-            Some(waiter) => Box::pin(self.run_awaited(call, waiter)).await?,
+            Some(waiter) => self.run_awaited(call, waiter).erased().await?,
             None => call.run(&self.message).await?,
         };
         Ok((result, Some(place)))

@@ -2,6 +2,7 @@
 //! acknowledged at the broker.
 
 use idem::Backend;
+use idem::internal::Erase as _;
 use tokio::time::{sleep, timeout};
 
 use crate::delivery::context::Delivery;
@@ -114,7 +115,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Store the message for each recipient, and retry until that succeeds.
         for recipient in &recipients {
             // Box the future, because otherwise this rare path would enlarge the task of every message.
-            Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
+            self.until_stored(|_| self.hand_over_once(&*service.store, recipient))
+                .erased()
+                .await?;
         }
         if is_theirs && service.replicas.has_no_route(&self.message.received) {
             return Ok(HandOver::DoneForOthersOnly);

@@ -20,6 +20,7 @@ use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::Trace;
+use crate::util::erased::Erase as _;
 
 /// Claims a message without the attribute: begins a transaction and inserts the claim as its first statement.
 ///
@@ -248,9 +249,12 @@ impl<DB: Backend> Claim<'_, DB> {
                 #[cfg(feature = "outbox")]
                 steps.publishes(&self.events);
                 self.trace.committing();
-                Box::pin(steps.finish(value, &self.consumer, &keys, &mut self.trace)).await
+                steps
+                    .finish(value, &self.consumer, &keys, &mut self.trace)
+                    .erased()
+                    .await
             }
-            Body::Failed(error) => Box::pin(steps.fail(error, &mut self.trace)).await.map_or(Ok(()), Err),
+            Body::Failed(error) => steps.fail(error, &mut self.trace).erased().await.map_or(Ok(()), Err),
         }
     }
 }

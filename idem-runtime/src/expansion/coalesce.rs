@@ -30,6 +30,7 @@ use crate::protocol::request::{BatchEntry, MessageRequest, Request};
 use crate::protocol::source::{Connecting, Sharing};
 use crate::protocol::steps::Nesting;
 use crate::protocol::trace::Trace;
+use crate::util::erased::Erase as _;
 use crate::verdict::admission::{Admission, Stage};
 use crate::verdict::received::Received;
 
@@ -244,7 +245,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
 
         // If its shared transaction ended without a confirmed rollback, wait for the server to release the claim.
         if let Some(deadline) = ticket.seat.message.held_until.get() {
-            Box::pin(abandoned::wait_for_release(&mut driver.slot, message, *deadline)).await?;
+            abandoned::wait_for_release(&mut driver.slot, message, *deadline)
+                .erased()
+                .await?;
         }
 
         // Tell the consumer's loop that the work begins. With `attempts`, also record that a redelivery starts. If it
@@ -253,7 +256,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
         if let Some(attempt) = attempt {
             if let Some(guard) = driver.slot.guard.take() {
                 let step_aside = &mut || self.permit = None;
-                driver.slot.guard = Some(Box::pin(attempt.record_start(guard, message, step_aside)).await?);
+                driver.slot.guard = Some(attempt.record_start(guard, message, step_aside).erased().await?);
             }
             attempt.begin_work(message);
         }

@@ -35,6 +35,7 @@ use crate::protocol::request::Request;
 use crate::protocol::source::Source;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::{SharedSpan, Trace};
+use crate::util::erased::Erase as _;
 use crate::verdict::received::Received;
 use crate::verdict::settings::{Caller, HandlerSettings};
 
@@ -192,7 +193,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let sharing_call = self.sharing_call.clone();
         let claimed = self.claim(taken, request).await;
         let open = match sharing_call {
-            Some(call) => Box::pin(refuse_duplicates(&call, claimed)).await?,
+            Some(call) => refuse_duplicates(&call, claimed).erased().await?,
             None => claimed?,
         };
         #[cfg(feature = "effects")]
@@ -218,10 +219,14 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 // savepoint.
                 let nests = !self.pipelines;
                 let attempt = self.attempt.as_deref_mut();
-                match Box::pin(member.join(&mut self.driver, attempt, taken, message, nests, &mut trace)).await {
+                match member
+                    .join(&mut self.driver, attempt, taken, message, nests, &mut trace)
+                    .erased()
+                    .await
+                {
                     Ok(Placement::Alone(taken)) => (taken, trace),
                     Ok(Placement::Turn) => {
-                        let (fresh, turn) = Box::pin(member.begin_turn(trace, nests)).await?;
+                        let (fresh, turn) = member.begin_turn(trace, nests).erased().await?;
                         return Ok(Open::new(fresh, request, 1, Some(turn)));
                     }
                     Err(error) => {
@@ -549,7 +554,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
                     .await
                     .err()
             }
-            Body::Failed(error) => Box::pin(steps.fail(error, &mut self.trace)).await,
+            Body::Failed(error) => steps.fail(error, &mut self.trace).erased().await,
         };
         CloseResult {
             error,

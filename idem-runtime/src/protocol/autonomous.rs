@@ -15,6 +15,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer_with;
 use crate::protocol::steps::{Nesting, Steps};
 use crate::util::codes;
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::nesting;
 
 /// Runs and commits one statement that is written for all databases, in one round trip. If the statement has users'
@@ -39,6 +40,14 @@ pub(crate) type ErrorMapper = fn(sqlx::Error) -> Error;
 
 /// Like [`send`], but converts a database error with `failed`.
 pub(crate) async fn send_or<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    script: Script,
+    failed: ErrorMapper,
+) -> Result<QueryResult, Error> {
+    outside_transaction(guard, script, failed).erased().await
+}
+
+async fn outside_transaction<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     mut script: Script,
     failed: ErrorMapper,
@@ -135,7 +144,7 @@ pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> 
 /// Begins a transaction for several statements. Like a delivery's, it is checked before COMMIT to be still the same
 /// transaction.
 pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
-    begin_and_configure(guard, DB::SYNTAX.settings).await
+    begin_and_configure(guard, DB::SYNTAX.settings).erased().await
 }
 
 async fn begin_and_configure<DB: Backend>(
@@ -168,7 +177,7 @@ async fn begin_with<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, statement:
         });
         stopped.await?;
     }
-    begin_outer_with(guard, statement, false).await
+    begin_outer_with(guard, statement, false).erased().await
 }
 
 /// Commits the transaction if `result` is `Ok`, and rolls it back otherwise.
@@ -179,10 +188,10 @@ pub(crate) async fn end<DB: Backend, T>(
 ) -> Result<T, Error> {
     let mut steps = Steps::on(guard, level);
     match &result {
-        Ok(_) => steps.commit().await?,
+        Ok(_) => steps.commit().erased().await?,
         Err(error) => {
             steps.armed.note_error(error);
-            steps.roll_back().await;
+            steps.roll_back().erased().await;
         }
     }
     result
@@ -206,7 +215,9 @@ impl<DB: Backend> Transaction<DB> {
     #[cfg(feature = "declarations")]
     pub(crate) async fn begin_brief(pool: &Pool<DB>) -> Result<Self, Error> {
         let mut guard = ConnectionGuard::acquire(pool).await?;
-        let level = begin_and_configure(&mut guard, DB::SYNTAX.brief_settings).await?;
+        let level = begin_and_configure(&mut guard, DB::SYNTAX.brief_settings)
+            .erased()
+            .await?;
         Ok(Self { guard, level })
     }
 
@@ -221,7 +232,7 @@ impl<DB: Backend> Transaction<DB> {
 
     #[cfg(feature = "outbox")]
     pub(crate) async fn roll_back(mut self) {
-        Steps::on(&mut self.guard, self.level).roll_back().await;
+        Steps::on(&mut self.guard, self.level).roll_back().erased().await;
     }
 }
 

@@ -31,6 +31,7 @@ use crate::protocol::quota::Place;
 use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
 use crate::util::codes::Stale;
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::{can_spawn, nesting};
 use crate::verdict::received::Received;
 
@@ -229,7 +230,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     /// most deliveries that share a transaction never poll it.
     pub(crate) fn acquire(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
         let pool = pool.clone();
-        Box::pin(async move { Ok(Self::pooled(checkout::acquire(&pool).await?, &pool)) })
+        async move { Ok(Self::pooled(checkout::acquire(&pool).await?, &pool)) }.erased()
     }
 
     pub(crate) fn pooled(connection: PoolConnection<DB>, pool: &Pool<DB>) -> Self {
@@ -342,7 +343,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             let _watch = self.watch_statement();
             let (conn, cleanup) = self.split();
             let was_closing = std::mem::replace(&mut cleanup.close, true);
-            Box::pin(transactions::commit_nothing::<DB>(conn)).await;
+            transactions::commit_nothing::<DB>(conn).erased().await;
             cleanup.close = was_closing;
         }
     }

@@ -17,6 +17,7 @@ use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::steps::Steps;
 use crate::registry::retain::Retain;
+use crate::util::erased::Erase as _;
 
 /// The most rows in one chunk. Rows that are archived to a file pass through memory, with up to 128 KiB each.
 const LARGEST_CHUNK: u32 = 500;
@@ -153,13 +154,16 @@ async fn remove_effects<DB: Backend>(
     // Write the rows to the archive's file, if it has one, and commit. If the file or the deletion fails, no COMMIT was
     // sent, so roll back.
     let error = match taken {
-        Ok((removed, lines)) => match archive.write_and_commit(lines, async { steps.commit().await }).await {
+        Ok((removed, lines)) => match archive
+            .write_and_commit(lines, async { steps.commit().erased().await })
+            .await
+        {
             Err(error @ PruneError::Archive(_)) => error,
             committed => return committed.map(|()| removed),
         },
         Err(error) => PruneError::Database(Error::at_letters(error)),
     };
-    steps.roll_back().await;
+    steps.roll_back().erased().await;
     Err(error)
 }
 

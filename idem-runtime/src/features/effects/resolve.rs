@@ -38,6 +38,7 @@ use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::steps::Steps;
 use crate::util::backoff::Retries;
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::moment::Moment;
 
@@ -154,9 +155,9 @@ pub(crate) async fn try_claim<DB: Backend>(
     let request = Request::Message(message);
     let level = begin(guard, request).await?;
     let mut steps = Steps::on(guard, level);
-    let decision = steps.claim(request).await?;
+    let decision = steps.claim(request).erased().await?;
     if decision.is_fresh() {
-        steps.roll_back().await;
+        steps.roll_back().erased().await;
     }
     Ok(decision)
 }

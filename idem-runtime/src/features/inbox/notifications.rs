@@ -19,6 +19,7 @@ use crate::backend::pool::PoolState;
 use crate::backend::route::Route;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::readers::{InboxName, is_read_here};
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::{can_spawn, nesting, return_to_pool, sleep, spawn, timeout};
 
 /// The pause before each try to get an idle connection. The first also gives the sender time to commit.
@@ -75,7 +76,7 @@ impl<DB: Backend> Queue<DB> {
         };
         let statement = (notifications.notify_inbox)(&payload);
         let pool = self.pool.clone();
-        drop(spawn(async move {
+        let task = async move {
             let notifying = async {
                 while tasks.has_request(&name.inbox, &is_due) {
                     notify(&pool, &state, &statement, &is_due).await;
@@ -83,7 +84,8 @@ impl<DB: Backend> Queue<DB> {
                 }
             };
             pool.close_event().do_until(notifying).await.ok();
-        }));
+        };
+        drop(spawn(task.erased()));
     }
 
     /// For a process that is about to exit: waits until its notification has been sent or given up.
@@ -169,7 +171,7 @@ impl<DB: Backend> Borrowed<DB> {
 
     async fn is_alive(&mut self) -> bool {
         let Some(connection) = &mut self.0 else { return false };
-        matches!(timeout(DEADLINE, connection.ping()).await, Ok(Ok(())))
+        matches!(timeout(DEADLINE, connection.ping().erased()).await, Ok(Ok(())))
     }
 
     async fn send(mut self, statement: &str) -> sqlx::Result<()> {

@@ -23,6 +23,7 @@ use crate::features::outbox::queries::{PAGE, read_rows};
 use crate::features::outbox::reach;
 use crate::features::outbox::status::Status;
 use crate::protocol::autonomous;
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::sleep;
 
 /// The outbox: a table of events that commit with your transactions, until a [`relay`](Self::relay) sends them to a
@@ -171,7 +172,11 @@ impl<DB: Backend> Outbox<DB> {
     /// until the pool is closed. Spawn it in a process that has no [`Relay`](crate::outbox::Relay), which does the same.
     /// Without it, and on other databases, they find those events when they next poll.
     pub async fn announce(&self) {
-        self.pool.close_event().do_until(self.notify_others()).await.ok();
+        self.pool
+            .close_event()
+            .do_until(self.notify_others().erased())
+            .await
+            .ok();
     }
 
     /// Notifies the relays of other processes each time this process commits events, if the database has notifications.

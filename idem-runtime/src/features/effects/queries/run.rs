@@ -126,7 +126,7 @@ impl Statements {
             }
         };
         let guard = slot.outside_transaction().await?;
-        let result = failpoints::spared(Box::pin(autonomous::send(guard, script))).await?;
+        let result = failpoints::spared(autonomous::send(guard, script)).await?;
 
         // Sort the rows by the query that they answer.
         let seen = result.rows.iter().try_fold(Snapshot::default(), |mut seen, row| {

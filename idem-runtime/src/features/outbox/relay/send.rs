@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::util::backoff::Backoff;
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::{sleep, timeout};
 use futures_util::FutureExt as _;
 
@@ -203,7 +204,7 @@ impl Sender<'_> {
         let isolates = self.publisher.isolates_refusals();
         let mut called = calls.together(self.publish(event, first_panic)).await;
         if matches!(called.result, Err(PublishError::Refused(_))) && !called.was_alone && !isolates {
-            called = Box::pin(calls.alone(self.publish(event, first_panic))).await;
+            called = calls.alone(self.publish(event, first_panic)).erased().await;
         }
 
         match called.result {

@@ -12,6 +12,7 @@ use crate::operating::retention::pruner::{Pruner, hold};
 use crate::operating::retention::{recorded, search_path};
 use crate::protocol::connection::ConnectionGuard;
 use crate::registry::windows::Windows;
+use crate::util::erased::Erase as _;
 use crate::util::sqlx_internals::nesting;
 
 impl<DB: Backend> Pruner<DB> {
@@ -57,11 +58,11 @@ impl<DB: Backend> Pruner<DB> {
 
         // Prune the attempt counts before the claims, because a message's claim is what shows that its count is
         // obsolete.
-        let attempts = Box::pin(attempts::prune::prune(run, pruned)).await;
+        let attempts = attempts::prune::prune(run, pruned).erased().await;
 
         // Mark the external calls of processed messages as applied, while their claims still show that. `ledger` is
         // `None` if there is no table of effects.
-        let ledger = Box::pin(effects::prune::mark_applied(run)).await;
+        let ledger = effects::prune::mark_applied(run).erased().await;
         let ledger = ledger.map_err(PruneError::Database)?;
 
         // Delete the claims. Then maintain the index, and drop the expired daily partitions.
@@ -71,22 +72,24 @@ impl<DB: Backend> Pruner<DB> {
         let letters = if pruned.is_busy {
             Ok(())
         } else {
-            Box::pin(dead_letters::prune::prune(run, pruned)).await
+            dead_letters::prune::prune(run, pruned).erased().await
         };
         if let Some(ledger) = ledger
             && !pruned.is_busy
         {
-            Box::pin(effects::prune::prune(run, ledger, &self.archive, pruned)).await?;
+            effects::prune::prune(run, ledger, &self.archive, pruned)
+                .erased()
+                .await?;
         }
         // Return the errors from creating partitions and from pruning attempts and dead letters only now, so that they
         // do not keep the claims from being pruned.
         created.and(attempts.and(letters).map_err(PruneError::Database))?;
         if !pruned.is_busy && !self.is_beside_workers {
-            let records = Box::pin(history::prune::prune(run, self.history_window, pruned)).await;
+            let records = history::prune::prune(run, self.history_window, pruned).erased().await;
             records.map_err(PruneError::Database)?;
-            let jobs = Box::pin(dead_letters::jobs::prune(run, pruned)).await;
+            let jobs = dead_letters::jobs::prune(run, pruned).erased().await;
             jobs.map_err(PruneError::Database)?;
-            let messages = Box::pin(finished::prune::prune(run, pruned)).await;
+            let messages = finished::prune::prune(run, pruned).erased().await;
             messages.map_err(PruneError::Database)?;
         }
 
@@ -128,16 +131,16 @@ impl<DB: Backend> Pruner<DB> {
         {
             return Err(PruneError::Database(search_path::unfit(finding)));
         }
-        let windows = Box::pin(recorded::windows(guard, &self.windows)).await;
+        let windows = recorded::windows(guard, &self.windows).erased().await;
         let windows = windows.map_err(PruneError::Database)?;
         #[cfg(feature = "declarations")]
         let windows = if self.is_beside_workers {
-            let windows = Box::pin(recorded::without_workers(guard, windows)).await;
+            let windows = recorded::without_workers(guard, windows).erased().await;
             windows.map_err(PruneError::Database)?
         } else {
             windows
         };
-        let windows = Box::pin(hold::windows(guard, &windows)).await;
+        let windows = hold::windows(guard, &windows).erased().await;
         windows.map_err(PruneError::Database)
     }
 
