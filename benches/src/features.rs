@@ -18,9 +18,10 @@ use crate::database::{Kind, Pool, Scratch, Setup, on};
 use crate::report::spread;
 use crate::settings::setting;
 
-const FEATURES: [(&str, Feature); 9] = [
+const FEATURES: [(&str, Feature); 10] = [
     ("plain", Feature::Plain),
     ("replay", Feature::Replay),
+    ("version", Feature::Version),
     ("event", Feature::Event),
     ("effect", Feature::Effect),
     ("request", Feature::Request),

@@ -58,6 +58,10 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, feature: Feature, order: &Ord
     match feature {
         Feature::Job => enqueue::<DB>(&mut tx, order).await?,
         Feature::ManyJobs => ensure!(DB::insert_jobs(&mut tx, &Order::thousand()).await? == 1000),
+        Feature::Version => {
+            ensure!(DB::advance(&mut tx, &order.account.to_string(), order.version()).await? > 0);
+            DB::credit(&mut tx, order.account).await?;
+        }
         _ => {
             ensure!(DB::execute(&mut tx, CLAIM, &[&order.id]).await? == 1);
             let result = DB::credit(&mut tx, order.account).await?;

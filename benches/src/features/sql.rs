@@ -5,6 +5,12 @@ use sqlx::{AssertSqlSafe, MySql, Postgres, Result, Sqlite};
 use super::work::Order;
 use crate::statements::{EFFECT, MYSQL_EFFECT};
 
+const ADVANCE: &str = "INSERT INTO processed_messages (consumer, message_id, version) VALUES ('versions', $1, $2) \
+    ON CONFLICT (consumer, message_id) DO UPDATE SET version = excluded.version \
+    WHERE processed_messages.version < excluded.version";
+const MYSQL_ADVANCE: &str = "INSERT INTO processed_messages (consumer, message_id, version) VALUES ('versions', ?, ?) \
+    ON DUPLICATE KEY UPDATE version = GREATEST(version, VALUES(version))";
+
 pub(super) trait Sql: idem::Backend {
     /// The column of a number that the database counts up.
     const SERIAL: &str;
@@ -13,6 +19,9 @@ pub(super) trait Sql: idem::Backend {
     fn execute(conn: &mut Self::Connection, sql: &str, texts: &[&str]) -> impl Future<Output = Result<u64>> + Send;
 
     fn fetch_text(conn: &mut Self::Connection, sql: &str, key: &str) -> impl Future<Output = Result<String>> + Send;
+
+    /// Raises a key's version, and returns how many rows that has changed.
+    fn advance(conn: &mut Self::Connection, key: &str, version: i64) -> impl Future<Output = Result<u64>> + Send;
 
     /// The handler's own work.
     fn credit(conn: &mut Self::Connection, account: i32) -> impl Future<Output = Result<i32>> + Send;
@@ -45,7 +54,7 @@ fn for_sqlite(sql: &str) -> String {
 }
 
 macro_rules! calls {
-    ($translate:path, $credit:expr) => {
+    ($translate:path, $advance:expr, $credit:expr) => {
         async fn execute(conn: &mut Self::Connection, sql: &str, texts: &[&str]) -> Result<u64> {
             let mut query = sqlx::query(AssertSqlSafe($translate(sql)));
             for text in texts {
@@ -59,6 +68,11 @@ macro_rules! calls {
             query.bind(key).fetch_one(conn).await
         }
 
+        async fn advance(conn: &mut Self::Connection, key: &str, version: i64) -> Result<u64> {
+            let query = sqlx::query($advance).bind(key).bind(version);
+            Ok(query.execute(conn).await?.rows_affected())
+        }
+
         async fn credit(conn: &mut Self::Connection, account: i32) -> Result<i32> {
             sqlx::query($credit).bind(account).execute(conn).await?;
             Ok(account)
@@ -69,7 +83,7 @@ macro_rules! calls {
 impl Sql for Postgres {
     const SERIAL: &str = "bigserial PRIMARY KEY";
 
-    calls!(str::to_owned, EFFECT);
+    calls!(str::to_owned, ADVANCE, EFFECT);
 
     async fn insert_jobs(conn: &mut Self::Connection, orders: &[Order]) -> Result<u64> {
         let insert = "INSERT INTO own_queue (id, kind, payload) SELECT id, 'job', payload \
@@ -83,11 +97,11 @@ impl Sql for Postgres {
 impl Sql for MySql {
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
 
-    calls!(for_mysql, MYSQL_EFFECT);
+    calls!(for_mysql, MYSQL_ADVANCE, MYSQL_EFFECT);
 }
 
 impl Sql for Sqlite {
     const SERIAL: &str = "integer PRIMARY KEY";
 
-    calls!(for_sqlite, EFFECT);
+    calls!(for_sqlite, ADVANCE, EFFECT);
 }

@@ -28,6 +28,11 @@ async fn replayed<DB: Sql>(tx: &mut Tx<'_, DB>, order: &Order) -> Result<i32> {
     Ok(DB::credit(tx, order.account).await?)
 }
 
+#[idempotent(key = "order.account", version = "order.version()", consumer = "feature-version")]
+async fn versioned<DB: Sql>(tx: &mut Tx<'_, DB>, order: &Order) -> Result<i32> {
+    Ok(DB::credit(tx, order.account).await?)
+}
+
 #[idempotent(key = "order.id", consumer = "feature-event")]
 async fn publishing<DB: Sql>(tx: &mut Tx<'_, DB>, order: &Order) -> Result<i32> {
     tx.publish(Event::new("orders.paid", order).key(&order.id))?;
@@ -79,6 +84,7 @@ pub(super) async fn serve<DB: Sql>(pool: &Pool<DB>, servers: &mut JoinSet<Result
 pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, inbox: &Inbox<DB>, feature: Feature, order: Order) -> Result<()> {
     let outcome = match feature {
         Feature::Replay => replayed(pool, &order).await?,
+        Feature::Version => versioned(pool, &order).await?,
         Feature::Event => publishing(pool, &order).await?,
         Feature::Effect => charging(pool, order).await?,
         Feature::Job => {

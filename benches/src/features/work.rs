@@ -15,6 +15,7 @@ pub(super) const SECRET: &str = "whsec_bench";
 pub(super) enum Feature {
     Plain,
     Replay,
+    Version,
     Event,
     Effect,
     Request,
@@ -41,6 +42,11 @@ impl Order {
             account: number % ACCOUNTS.cast_signed(),
             note: "x".repeat(200),
         }
+    }
+
+    /// A number that grows from each of an account's orders to the next.
+    pub(super) fn version(&self) -> i64 {
+        i64::from_str_radix(&self.id, 16).unwrap_or_default()
     }
 
     pub(super) fn thousand() -> Vec<Self> {
