@@ -316,12 +316,12 @@ impl<DB: Backend> Waits<DB> {
     /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too. Warns of
     /// rows for a handler that no known version of the service has.
     async fn count(&self) -> Result<(), idem::Error> {
-        // Count the rows of each handler, and separate this process's handlers from the others.
-        let all = self.queue.copies().await?.into_iter();
-        let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
+        let all = self.queue.handlers_with_copies().await?.into_iter();
+        let (own, foreign): (Vec<_>, Vec<_>) = all.partition(|name| self.handlers.contains(&&**name));
+        let copies = self.queue.count_copies(&own).await?;
         let consumer = &self.status.consumer;
         let view = self.peers.view();
-        for (handler, _) in &foreign {
+        for handler in &foreign {
             if view.others.iter().any(|version| version.has(handler)) {
                 continue;
             }
@@ -335,7 +335,7 @@ impl<DB: Backend> Waits<DB> {
 
         // If the inbox is below its limit again, stop reporting it as full.
         let mut state = self.state.lock();
-        state.copies = copies.iter().map(|(_, count)| count).sum();
+        state.copies = copies;
         self.status.meters.waiting.set_to(state.copies);
         state.has_backlog &= state.copies > 0;
         if state.copies > 0 {
@@ -346,7 +346,7 @@ impl<DB: Backend> Waits<DB> {
         }
         drop(state);
 
-        self.end_idle_outages(|handler| copies.iter().any(|(name, _)| name == handler));
+        self.end_idle_outages(|handler| own.iter().any(|name| name == handler));
         Ok(())
     }
 

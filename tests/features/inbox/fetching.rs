@@ -354,13 +354,30 @@ async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
     readings.push(meter.rows().await);
     Pruner::new(&meter.pool).run_once().await.unwrap();
     readings.push(meter.rows().await);
-    queue.copies().await.unwrap();
+    queue.handlers_with_copies().await.unwrap();
     readings.push(meter.rows().await);
     subscription.keep(&[""]).await.unwrap();
     assert_eq!(subscription.take(&[("", 8)], true, 1000).await.unwrap().rows.len(), 1);
     readings.push(meter.rows().await);
     let rows: Vec<i64> = readings.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(rows.iter().all(|rows| *rows < 20_000), "{rows:?}");
+}
+
+#[tokio::test]
+async fn p23_counting_a_process_s_copies_does_not_read_those_of_other_handlers() {
+    let world = World::new().await;
+    for (handler, count) in [("absent", 25_000), ("mail", 3)] {
+        let copy = format!("'{handler}', NULL, 0, 'failed', {FAR_AHEAD}, {LONG_AGO}");
+        world.fill(count, &copy).await;
+    }
+    let meter = Meter::new(&world).await;
+    let queue = Queue::new(&meter.pool, "billing");
+
+    let before = meter.rows().await;
+    assert_eq!(queue.handlers_with_copies().await.unwrap(), ["absent", "mail"]);
+    assert_eq!(queue.count_copies(&["mail".to_owned()]).await.unwrap(), 3);
+    let rows = meter.rows().await - before;
+    assert!(rows < 1000, "{rows}");
 }
 
 #[tokio::test]

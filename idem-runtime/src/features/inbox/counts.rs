@@ -19,16 +19,37 @@ impl<DB: Backend> Queue<DB> {
         run(&self.pool, &[select]).await.map(drop)
     }
 
-    /// Counts, for each handler, the *copies*: messages that wait in the inbox for that handler alone. This reads all
-    /// of them and may be slow, so nothing should wait for it.
-    pub async fn copies(&self) -> Result<Vec<(String, u64)>, Error> {
-        let select = format!(
-            "SELECT handler, count(*) FROM idem_inbox {} WHERE queue = {} AND handler > '' GROUP BY handler",
-            DB::INBOX.due_index,
-            DB::SYNTAX.literal(self.name())
-        );
-        let rows = run_by_index(&self.pool, &[select]).await?.rows;
-        read(&rows, |row| Ok((row.text(0)?, row.number(1)?.unsigned_abs())))
+    /// Lists the handlers that have *copies*: messages that wait in the inbox for that handler alone. Each name costs one
+    /// index lookup.
+    pub async fn handlers_with_copies(&self) -> Result<Vec<String>, Error> {
+        let mut handlers: Vec<String> = Vec::new();
+        loop {
+            let select = format!(
+                "SELECT handler FROM idem_inbox {} WHERE queue = {} AND handler > {} ORDER BY handler LIMIT 1",
+                DB::INBOX.due_index,
+                DB::SYNTAX.literal(self.name()),
+                DB::SYNTAX.literal(handlers.last().map_or("", String::as_str))
+            );
+            let rows = run_by_index(&self.pool, &[select]).await?.rows;
+            match read(&rows, |row| row.text(0))?.pop() {
+                Some(handler) => handlers.push(handler),
+                None => return Ok(handlers),
+            }
+        }
+    }
+
+    /// Counts the copies of these handlers. This reads all of them and may be slow, so nothing should wait for it.
+    pub async fn count_copies(&self, handlers: &[String]) -> Result<u64, Error> {
+        let due_index = DB::INBOX.due_index;
+        let count = |handler: &String| {
+            format!(
+                "SELECT count(*) FROM idem_inbox {due_index} WHERE {}",
+                self.rows_of(handler)
+            )
+        };
+        let counts: Vec<String> = handlers.iter().map(count).collect();
+        let counts = numbers(&run_by_index(&self.pool, &counts).await?.rows)?;
+        Ok(counts.into_iter().map(i64::unsigned_abs).sum())
     }
 
     /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Postdated`].
