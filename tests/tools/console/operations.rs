@@ -460,7 +460,7 @@ async fn erasing_a_messages_data_still_prevents_it_from_running_again(store: &St
         .effect(&store.pool, effect)
         .await
         .unwrap_err();
-    has(&error.to_string(), &["it was erased"]);
+    has(&error.to_string(), &["but its result was erased"]);
 }
 
 async fn erasing_is_refused_with_a_list_of_the_messages_unfinished_work(store: &Store<Db>, front: &Front) {

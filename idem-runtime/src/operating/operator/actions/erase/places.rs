@@ -19,7 +19,7 @@ use crate::operating::operator::actions::erase::kept::{KeptMessages, is_caused_b
 use crate::protocol::autonomous;
 
 /// Replaces the error text of an erased effect. A delivery that still needs the effect's result fails with this reason.
-const ERASED: &str = "it was erased";
+const ERASED: &str = "was erased";
 
 /// The statements of one erasure, for the tables that exist.
 #[derive(Debug, Default)]
