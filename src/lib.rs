@@ -12,7 +12,10 @@
 //! | consume from a broker | `Service::broker` | you need an order or other settings: `Service::broker_with`; the queue has its own routes: `Service::consume`; you run no service: `Consumer::run` |
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![allow(rustdoc::invalid_rust_codeblocks, reason = "the guide quotes parts of programs")]
-#![allow(rustdoc::redundant_explicit_links, reason = "the guide's links also have to work as Markdown")]
+#![allow(
+    rustdoc::redundant_explicit_links,
+    reason = "the guide's links also have to work as Markdown"
+)]
 
 pub use idem_macros::{effect, idempotent};
 #[cfg(feature = "memory")]

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use futures_util::future::{BoxFuture, join_all};
-use idem::internal::Erase as _;
+use idem::internal::erased;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -105,7 +105,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             let token = Arc::new(());
             queue.collector = Arc::downgrade(&token);
             drop(queue);
-            tokio::spawn(Arc::clone(self).collect(token).erased());
+            tokio::spawn(erased(Arc::clone(self).collect(token)));
         }
     }
 
@@ -119,14 +119,13 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             };
             let batch = (self.run)(requests, callers);
             let gatherer = Arc::clone(&self);
-            let task = async move {
+            tokio::spawn(erased(async move {
                 batch.await;
                 drop(token);
                 drop(permit);
                 // Requests may have waited for this batch's lanes.
                 gatherer.start_collector();
-            };
-            tokio::spawn(task.erased());
+            }));
         }
     }
 

@@ -4,8 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt as _;
 use idem::Backend;
-use idem::internal::Erase as _;
-use idem::internal::{Link, Stage};
+use idem::internal::{Link, Stage, erased};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -101,7 +100,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         } else {
             // Box the future, because otherwise it would enlarge the task of every message with one handler.
             let mut calls = std::mem::take(&mut self.calls);
-            let called = self.call_in_order(&mut calls).erased().await;
+            let called = erased(self.call_in_order(&mut calls)).await;
             self.calls = calls;
             self.slot = called?;
         }
@@ -144,7 +143,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
 
         let pass = if start.may_make_way {
-            self.enter_or_make_way(entrance, &start).erased().await?
+            erased(self.enter_or_make_way(entrance, &start)).await?
         } else {
             Some(self.enter(entrance, start.is_first).await?)
         };
@@ -182,10 +181,10 @@ impl<DB: Backend> Delivery<'_, DB> {
             has_failed: self.has_failed(),
         };
         if call.target.is_lagging && matches!(self.facts().inbox, Inbox::Available | Inbox::Tried) {
-            return self.run_lagging(call).erased().await;
+            return erased(self.run_lagging(call)).await;
         }
         let result = match start.waiter {
-            Some(waiter) => self.run_awaited(call, waiter).erased().await?,
+            Some(waiter) => erased(self.run_awaited(call, waiter)).await?,
             None => call.run(&self.message).await?,
         };
         Ok((result, Some(place)))

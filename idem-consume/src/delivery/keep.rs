@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use idem::Backend;
-use idem::internal::Erase as _;
+use idem::internal::erased;
 
 use crate::delivery::context::Delivery;
 use crate::delivery::lanes::KeyPermit;
@@ -33,7 +33,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         self.tracked.enter(Why::Settlement);
         // Box the future, because otherwise it would enlarge the task of every message in every service.
-        self.until_stored(store).erased().await?;
+        erased(self.until_stored(store)).await?;
         self.is_kept = true;
         Ok(())
     }

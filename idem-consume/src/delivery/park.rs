@@ -2,7 +2,7 @@
 //! acknowledged at the broker.
 
 use idem::Backend;
-use idem::internal::Erase as _;
+use idem::internal::erased;
 use tokio::time::{sleep, timeout};
 
 use crate::delivery::context::Delivery;
@@ -115,9 +115,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Store the message for each recipient, and retry until that succeeds.
         for recipient in &recipients {
             // Box the future, because otherwise this rare path would enlarge the task of every message.
-            self.until_stored(|_| self.hand_over_once(&*service.store, recipient))
-                .erased()
-                .await?;
+            erased(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
         }
         if is_theirs && service.replicas.has_no_route(&self.message.received) {
             return Ok(HandOver::DoneForOthersOnly);

@@ -5,8 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use idem::error::Marked;
 use idem::failures::Reason;
-use idem::internal::Erase as _;
-use idem::internal::{Culprit, timeout_error};
+use idem::internal::{Culprit, erased, timeout_error};
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
@@ -84,7 +83,7 @@ impl<DB: Backend> MessageContext<DB> {
         if judgement.may_wait_for_later_message()
             && let Some(caller) = target.consumer()
             // Box the future, because otherwise this rare path would enlarge the task of every message.
-            && let Some(handler) = self.next_to_be_held_up(caller).erased().await
+            && let Some(handler) = erased(self.next_to_be_held_up(caller)).await
         {
             message.mark_as_holding_up(&handler);
         }
@@ -149,21 +148,17 @@ impl<DB: Backend> MessageContext<DB> {
     async fn judge(&self, handler: &HandlerFn<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judgement {
         match self.call_handler(handler, message, place).await {
             Ok(judgement) => judgement,
-            Err(AbortCause::Panicked(panic)) => self.judge_panicked(handler, message, place, panic).erased().await,
+            Err(AbortCause::Panicked(panic)) => erased(self.judge_panicked(handler, message, place, panic)).await,
             Err(AbortCause::TimedOut(time)) => {
                 let error = timeout_error(time);
                 // Box the future, because otherwise this rare path would enlarge the task of every message.
-                self.judge_cancelled(handler, message, place, error).erased().await
+                erased(self.judge_cancelled(handler, message, place, error)).await
             }
             // The call was dropped because its database stopped answering or ended the transaction. `excuse` returns an
             // error if the message cannot be at fault, which then costs no attempt. Otherwise treat it like a timeout.
             Err(AbortCause::Abandoned(why)) => match why.excuse() {
                 Some(error) => Judgement::from_result(message, &Err::<(), _>(error)),
-                None => {
-                    self.judge_cancelled(handler, message, place, why.to_string())
-                        .erased()
-                        .await
-                }
+                None => erased(self.judge_cancelled(handler, message, place, why.to_string())).await,
             },
         }
     }

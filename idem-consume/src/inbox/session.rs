@@ -8,8 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join, try_join};
 use idem::Backend;
 use idem::inbox::Queue;
-use idem::internal::Erase as _;
-use idem::internal::Subscription;
+use idem::internal::{Subscription, erased};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 
@@ -67,16 +66,15 @@ impl<DB: Backend> Broker for Source<DB> {
 
             let mut task = JoinSet::new();
             let waits = self.waits.clone();
-            let pumping = async move {
-                let pumping = pump.run(subscription, received).erased();
+            task.spawn(erased(async move {
+                let pumping = erased(pump.run(subscription, received));
 
                 // If this session reads messages that wait for a retry, also count and monitor those rows until it
                 // closes.
                 let Some(waits) = waits else { return pumping.await };
                 let watching = join(waits.watch(&closing), waits.watch_siblings(&closing)).map(Ok);
                 try_join(pumping, watching).await.map(drop)
-            };
-            task.spawn(pumping.erased());
+            }));
             Ok(Box::new(InboxSession {
                 incoming,
                 commands,

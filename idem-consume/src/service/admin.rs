@@ -20,7 +20,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, any};
 use idem::health::Condition;
-use idem::internal::Erase as _;
+use idem::internal::erased;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -251,7 +251,7 @@ impl AdminServer {
         let consoles = Consoles::default();
         #[cfg(feature = "console")]
         let routes = routes.fallback_service(any(to_console).with_state(Arc::clone(&consoles)));
-        tokio::spawn(super::connections::serve(listener, routes, stop.clone()).erased());
+        tokio::spawn(erased(super::connections::serve(listener, routes, stop.clone())));
         Ok(Self {
             address,
             monitors,

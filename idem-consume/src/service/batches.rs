@@ -10,8 +10,7 @@ use std::time::Duration;
 use idem::coalescing::batches::{Batches, Gathered, Joined};
 use idem::delivery::Workers;
 use idem::error::AsError as _;
-use idem::internal::Erase as _;
-use idem::internal::Watchdog;
+use idem::internal::{Watchdog, erased};
 use idem::{Backend, Received};
 use tokio::time::{sleep, timeout};
 
@@ -68,7 +67,7 @@ impl<DB: Backend> Batcher<DB> {
 
         // Wait in the handler's queue. The queue calls `start` for each batch that it forms, which then runs in its own
         // task.
-        let start = |batch| drop(tokio::spawn(Arc::clone(&self).run(batch).erased()));
+        let start = |batch| drop(tokio::spawn(erased(Arc::clone(&self).run(batch))));
         let joined = self
             .queue
             .join((received, self.workers.pool()), Arc::clone(&member), start);

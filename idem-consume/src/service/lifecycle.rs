@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use idem::internal::Erase as _;
+use idem::internal::erased;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -132,25 +132,25 @@ impl Loops {
         };
         let part = monitor.add_part(work.name(), work.probe());
         let stop = tasks.stop.clone();
-        let task = async move { supervise(&work, &part, &stop).await };
-        tasks.running.spawn(task.erased());
+        tasks
+            .running
+            .spawn(erased(async move { supervise(&work, &part, &stop).await }));
     }
 
     /// Spawns work that does not appear in the health, and is simply dropped when the service stops.
     pub(super) fn start_unwatched(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         let until_stopped = self.intake.stop.token.clone().run_until_cancelled_owned(work);
-        self.intake.running.spawn(until_stopped.map(|_| Ok(())).erased());
+        self.intake.running.spawn(erased(until_stopped.map(|_| Ok(()))));
     }
 
     /// Returns a function that makes [`refusal`](Self::refusal) complete with its error.
     pub(super) fn refuser(&mut self) -> impl Fn(Error) + Send + Sync + use<> {
         let (error_tx, mut error_rx) = tokio::sync::mpsc::channel(1);
         let token = self.intake.stop.token.clone();
-        let task = async move {
+        self.intake.running.spawn(erased(async move {
             let error = token.run_until_cancelled(error_rx.recv()).await.flatten();
             error.map_or(Ok(()), Err)
-        };
-        self.intake.running.spawn(task.erased());
+        }));
         move |error| drop(error_tx.try_send(error))
     }
 

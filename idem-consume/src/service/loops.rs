@@ -9,8 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use idem::error::{AsError as _, Marked};
 use idem::failures::{Replayer, Replaying};
-use idem::internal::Erase as _;
-use idem::internal::{Holds, LeaseCheck, Watchdog};
+use idem::internal::{Holds, LeaseCheck, Watchdog, erased};
 use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
@@ -39,10 +38,7 @@ impl<DB: Backend> Loop for CheckedLoop<DB> {
 
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
-            stop.token
-                .run_until_cancelled(self.check().erased())
-                .await
-                .transpose()?;
+            stop.token.run_until_cancelled(erased(self.check())).await.transpose()?;
             Ok(self.runner.run(Box::pin(stop.requested())).await?)
         })
     }
@@ -257,13 +253,13 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::h
     loop {
         let began = Instant::now();
         // Ignore errors, because the other loops report a failing database.
-        timeout(MINUTE, idem::operator::measure(&pool).erased()).await.ok();
+        timeout(MINUTE, erased(idem::operator::measure(&pool))).await.ok();
         let next = Instant::now() + pacing.pause_after(began.elapsed()).max(2 * MINUTE);
         // Until the gauges are due again, count the effects that need an operator every minute. Unlike the gauges'
         // queries, that one is cheap.
         while Instant::now() < next {
             let ledger = idem::effects::Ledger::new(&pool);
-            if let Ok(Ok(counts)) = timeout(MINUTE, ledger.needing_attention().erased()).await {
+            if let Ok(Ok(counts)) = timeout(MINUTE, erased(ledger.needing_attention())).await {
                 monitor.set_effects_finding(effects_finding(&counts));
             }
             sleep(MINUTE).await;
@@ -295,7 +291,7 @@ async fn replay<DB: Backend>(
 ) -> Result<(), HandlerError> {
     let routes =
         Routes::for_letter(routes.iter(), letter).ok_or_else(|| HandlerError::new(Marked::permanent(UNROUTED)))?;
-    let replayed = watchdog.watch(routes.replay(letter, context).erased()).await;
+    let replayed = watchdog.watch(erased(routes.replay(letter, context))).await;
     replayed.unwrap_or_else(|why| match why.excuse() {
         Some(error) => Err(HandlerError::new(error)),
         None => Err(HandlerError::new(Marked::transient(why))),

@@ -6,9 +6,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Backend;
 use idem::doctor::one_line;
-use idem::internal::Erase as _;
 use idem::internal::compiled::entry;
 use idem::internal::duration::write;
+use idem::internal::erased;
 
 use crate::error::{Error, describe};
 use crate::log::announce;
@@ -119,7 +119,7 @@ impl<DB: Backend> Service<DB> {
 
         let _running = RunningGuard(monitor.clone());
         monitor.set_idle(Some("the service is starting"));
-        let ended = self.start_and_run(stop).erased().await;
+        let ended = erased(self.start_and_run(stop)).await;
 
         // Only a service that was stopped on purpose leaves the admin server's list. One that has failed stays, so that
         // other services on that server do not make the process look healthy.

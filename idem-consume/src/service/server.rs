@@ -10,7 +10,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
-use idem::internal::Erase as _;
+use idem::internal::erased;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -148,11 +148,10 @@ impl Server {
         let closing = requests.cancelled.child_token();
         let router = router.layer(from_fn_with_state(requests.clone(), admit));
         let serving = connections::serve(listener, router, closing.clone());
-        let task = async move {
+        tokio::spawn(erased(async move {
             serving.await;
             drop(counted);
-        };
-        tokio::spawn(task.erased());
+        }));
         Ok(Self {
             _cancel: requests.cancelled.clone().drop_guard(),
             requests,
@@ -192,11 +191,10 @@ impl Server {
         if may_have_balancer {
             let closing = self.closing.clone();
             let drained = sleep((grace / 5).min(LONGEST_DRAIN));
-            let task = async move {
+            tokio::spawn(erased(async move {
                 closing.run_until_cancelled(drained).await;
                 closing.cancel();
-            };
-            tokio::spawn(task.erased());
+            }));
         } else {
             self.closing.cancel();
         }

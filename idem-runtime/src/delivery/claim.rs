@@ -20,7 +20,7 @@ use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::Trace;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// Claims a message without the attribute: begins a transaction and inserts the claim as its first statement.
 ///
@@ -249,12 +249,9 @@ impl<DB: Backend> Claim<'_, DB> {
                 #[cfg(feature = "outbox")]
                 steps.publishes(&self.events);
                 self.trace.committing();
-                steps
-                    .finish(value, &self.consumer, &keys, &mut self.trace)
-                    .erased()
-                    .await
+                erased(steps.finish(value, &self.consumer, &keys, &mut self.trace)).await
             }
-            Body::Failed(error) => steps.fail(error, &mut self.trace).erased().await.map_or(Ok(()), Err),
+            Body::Failed(error) => erased(steps.fail(error, &mut self.trace)).await.map_or(Ok(()), Err),
         }
     }
 }

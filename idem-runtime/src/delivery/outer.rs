@@ -17,7 +17,7 @@ use crate::protocol::failpoints::{self, Point};
 use crate::protocol::source::{Connecting, Source, ready};
 use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::nesting;
 
 /// Begins a transaction for deliveries to join, from a pool or a connection. Deliveries can also join a transaction
@@ -103,7 +103,7 @@ entry! {
         guard: &'a mut ConnectionGuard<'_, DB>,
         level: Nesting,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move { Steps::on(guard, level).commit().erased().await })
+        Box::pin(async move { erased(Steps::on(guard, level).commit()).await })
     }
 }
 

@@ -16,7 +16,7 @@ use crate::event::id::EventId;
 use crate::event::pending::Pending;
 use crate::message::tenant::Tenant;
 use crate::protocol::tenant::OfTenant;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 impl<DB: Backend> Tx<'_, DB> {
     /// Publishes an event if and only if the delivery commits.
@@ -112,9 +112,7 @@ pub async fn publish<DB: Backend>(
     let draft = event.0?;
     let id = draft.id(transaction.tenant()).unwrap_or_else(EventId::fresh);
     let insert = events::insert(DB::SYNTAX, "", &[draft.into_row(&id)?]);
-    let written = DB::write_if_open(OpenTransaction::connection(transaction), insert)
-        .erased()
-        .await;
+    let written = erased(DB::write_if_open(OpenTransaction::connection(transaction), insert)).await;
     let is_written = written.map_err(Error::database(Step::Publish))?;
     if is_written {
         Ok(id)

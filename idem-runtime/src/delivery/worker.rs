@@ -17,7 +17,7 @@ use crate::protocol::first_use;
 use crate::protocol::received::PoolSource;
 use crate::protocol::request::Request;
 use crate::protocol::source::{Cached, Connecting, EffectSource, Source};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{nesting, timeout};
 
 /// Keeps one connection of a pool for a loop of deliveries, and replaces it when it breaks. Pass `&mut worker` where
@@ -115,7 +115,7 @@ impl<DB: Backend> Worker<DB> {
             return None;
         }
         if used.elapsed() > IDLE && self.pool.options().get_test_before_acquire() {
-            let ping = timeout(self.pool.options().get_acquire_timeout(), conn.ping().erased());
+            let ping = timeout(self.pool.options().get_acquire_timeout(), erased(conn.ping()));
             ping.await.ok()?.ok()?;
         }
         Some(conn)
@@ -144,7 +144,7 @@ impl<DB: Backend> Worker<DB> {
     async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<DB::KeptSession>), Error> {
         let mut conn = match self.kept().await {
             Some(conn) => conn,
-            None => self.acquire().erased().await?,
+            None => erased(self.acquire()).await?,
         };
         if !(pipelines && DB::PIPELINES_BEGIN) {
             stop_pipelining::<DB>(&mut conn).await?;

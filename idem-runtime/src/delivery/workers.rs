@@ -28,7 +28,7 @@ use crate::protocol::request::Request;
 use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
 use crate::protocol::waitlist::{Turn, Waitlist};
 use crate::protocol::watchdog::Watchdog;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{nesting, sleep, spawn, timeout};
 
 /// How long an idle connection is kept for the next delivery. A short wait is needed because the next delivery only
@@ -172,7 +172,7 @@ impl<DB: Backend> WorkersState<DB> {
         };
         match turn {
             // The future is boxed, because a busy consumer rarely needs it.
-            Turn::Place(place) => self.take(Some(place), Begin::Chained).erased().await,
+            Turn::Place(place) => erased(self.take(Some(place), Begin::Chained)).await,
             Turn::Chained(guard) => ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost),
         }
     }
@@ -183,7 +183,7 @@ impl<DB: Backend> WorkersState<DB> {
         let mut guard = match kept {
             Some((kept, _)) => self.pass_on(kept, begin).await?,
             // The future is boxed, because it is large and a busy consumer rarely needs it.
-            None => self.check_out().erased().await?,
+            None => erased(self.check_out()).await?,
         };
         guard.place = place;
         guard.lender = Some((Arc::clone(self) as _, begin != Begin::Separate));
@@ -284,7 +284,7 @@ impl<DB: Backend> WorkersState<DB> {
             idle.workers.push((kept, Instant::now()));
             if !std::mem::replace(&mut idle.is_swept, true) {
                 drop(idle);
-                drop(spawn(shared.sweep().erased()));
+                drop(spawn(erased(shared.sweep())));
             }
         })
     }

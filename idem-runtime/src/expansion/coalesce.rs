@@ -30,7 +30,7 @@ use crate::protocol::request::{BatchEntry, MessageRequest, Request};
 use crate::protocol::source::{Connecting, Sharing};
 use crate::protocol::steps::Nesting;
 use crate::protocol::trace::Trace;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::verdict::admission::{Admission, Stage};
 use crate::verdict::received::Received;
 
@@ -245,9 +245,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
 
         // If its shared transaction ended without a confirmed rollback, wait for the server to release the claim.
         if let Some(deadline) = ticket.seat.message.held_until.get() {
-            abandoned::wait_for_release(&mut driver.slot, message, *deadline)
-                .erased()
-                .await?;
+            erased(abandoned::wait_for_release(&mut driver.slot, message, *deadline)).await?;
         }
 
         // Tell the consumer's loop that the work begins. With `attempts`, also record that a redelivery starts. If it
@@ -256,7 +254,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
         if let Some(attempt) = attempt {
             if let Some(guard) = driver.slot.guard.take() {
                 let step_aside = &mut || self.permit = None;
-                driver.slot.guard = Some(attempt.record_start(guard, message, step_aside).erased().await?);
+                driver.slot.guard = Some(erased(attempt.record_start(guard, message, step_aside)).await?);
             }
             attempt.begin_work(message);
         }

@@ -35,7 +35,7 @@ use crate::protocol::request::Request;
 use crate::protocol::source::Source;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::{SharedSpan, Trace};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::verdict::received::Received;
 use crate::verdict::settings::{Caller, HandlerSettings};
 
@@ -193,7 +193,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let sharing_call = self.sharing_call.clone();
         let claimed = self.claim(taken, request).await;
         let open = match sharing_call {
-            Some(call) => refuse_duplicates(&call, claimed).erased().await?,
+            Some(call) => erased(refuse_duplicates(&call, claimed)).await?,
             None => claimed?,
         };
         #[cfg(feature = "effects")]
@@ -219,14 +219,10 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 // savepoint.
                 let nests = !self.pipelines;
                 let attempt = self.attempt.as_deref_mut();
-                match member
-                    .join(&mut self.driver, attempt, taken, message, nests, &mut trace)
-                    .erased()
-                    .await
-                {
+                match erased(member.join(&mut self.driver, attempt, taken, message, nests, &mut trace)).await {
                     Ok(Placement::Alone(taken)) => (taken, trace),
                     Ok(Placement::Turn) => {
-                        let (fresh, turn) = member.begin_turn(trace, nests).erased().await?;
+                        let (fresh, turn) = erased(member.begin_turn(trace, nests)).await?;
                         return Ok(Open::new(fresh, request, 1, Some(turn)));
                     }
                     Err(error) => {
@@ -554,7 +550,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
                     .await
                     .err()
             }
-            Body::Failed(error) => steps.fail(error, &mut self.trace).erased().await,
+            Body::Failed(error) => erased(steps.fail(error, &mut self.trace)).await,
         };
         CloseResult {
             error,

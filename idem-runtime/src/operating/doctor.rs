@@ -25,7 +25,7 @@ use crate::protocol::stores::{self, StoreCollision};
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::finding::counted;
 #[doc(hidden)]
 pub use crate::util::finding::one_line;
@@ -111,7 +111,7 @@ pub async fn doctor<DB: Backend>(pool: &Pool<DB>) -> Result<Report, Error> {
 ///
 /// Same as [`doctor`].
 pub async fn doctor_with<DB: Backend>(pool: &Pool<DB>, windows: &Windows) -> Result<Report, Error> {
-    report(pool, windows, None, Vec::new()).erased().await
+    erased(report(pool, windows, None, Vec::new())).await
 }
 
 #[cfg(feature = "outbox")]
@@ -126,9 +126,13 @@ impl<DB: Backend, P> Relay<DB, P> {
     pub async fn doctor(&self) -> Result<Report, Error> {
         let windows = Windows::of_handlers();
         let findings = outbox::checks::age(self.age_limit(), &windows).into_iter().collect();
-        report(&self.outbox.pool, &windows, Some(Purpose::outbox(true)), findings)
-            .erased()
-            .await
+        erased(report(
+            &self.outbox.pool,
+            &windows,
+            Some(Purpose::outbox(true)),
+            findings,
+        ))
+        .await
     }
 }
 
@@ -180,7 +184,7 @@ async fn examine<DB: Backend>(
     let failed = || Error::database(Step::Doctor);
 
     // Read which format the tables have.
-    let record = Record::read_guarded(&mut guard).erased().await.map_err(failed())?;
+    let record = erased(Record::read_guarded(&mut guard)).await.map_err(failed())?;
     // Stop if a newer release migrated the tables. The other checks and their remedies only apply to the formats that
     // this release knows.
     if let Some(finding) = record.finding() {
@@ -204,7 +208,7 @@ async fn examine<DB: Backend>(
     findings.extend(search_path::archives(&mut guard).await.map_err(failed())?);
 
     // Check the tables of the other features, such as dead letters and the outbox.
-    let features = guard.run(|conn| examine_features(conn, pool, windows, has_table, outbox, &mut findings).erased());
+    let features = guard.run(|conn| erased(examine_features(conn, pool, windows, has_table, outbox, &mut findings)));
     features.await.map_err(failed())?;
     if has_table {
         // Check for claims that should have been pruned or never will be. That depends on the retention periods that

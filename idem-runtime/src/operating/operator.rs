@@ -67,7 +67,7 @@ pub use crate::operating::{
 };
 pub use crate::util::codes::refusal::Refusal;
 use crate::util::codes::{self, ErrorClass};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// The SQL condition that a claim's message was dead-lettered. Such a claim has a tombstone, a marker that starts with
 /// `!`, in its `result` column. No handler's stored value starts with `!`.
@@ -280,7 +280,7 @@ impl<DB: Backend> Operator<DB> {
     ///
     /// The change is not auto-committed, so a call that is cancelled while it waits for a lock removes nothing.
     async fn begin(&self) -> sqlx::Result<sqlx::Transaction<'static, DB>> {
-        let mut tx = self.pool.begin().erased().await?;
+        let mut tx = erased(self.pool.begin()).await?;
         if let Some(limit) = DB::OPERATOR_SQL.limit_wait {
             DB::run(&mut tx, limit).await?;
         }
@@ -347,7 +347,7 @@ impl<DB: Backend> Operator<DB> {
     }
 
     async fn rows(&self, select: &str) -> sqlx::Result<Vec<Box<dyn Row>>> {
-        let mut conn = self.pool.acquire().erased().await?;
+        let mut conn = erased(self.pool.acquire()).await?;
         Ok(DB::query(&mut conn, Script::read(select)).await?.rows)
     }
 

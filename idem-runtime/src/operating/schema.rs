@@ -22,7 +22,7 @@ use crate::protocol::source::Source;
 use crate::protocol::stores;
 use crate::registry::{Handler, handlers};
 use crate::util::codes::{self, ErrorClass};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::finding::{Finding, Report};
 use crate::util::sqlx_internals::nesting;
 
@@ -114,7 +114,7 @@ impl<DB: Backend> DeadLetters<DB> {
         }
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         guard
-            .run(|conn| create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).erased())
+            .run(|conn| erased(create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters)))
             .await
     }
 }
@@ -132,9 +132,7 @@ impl<DB: Backend> crate::features::outbox::table::Outbox<DB> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::features::format::check_on(&mut guard, Step::Outbox).await?;
         let run = guard.run(|conn| async move {
-            create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox)
-                .erased()
-                .await?;
+            erased(create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox)).await?;
             let restored = DB::restore_outbox_rows(conn).await;
             restored.map_err(Error::database(Step::Outbox))?;
             let atomic = make_commits_atomic::<DB>(conn).await;
@@ -158,7 +156,7 @@ impl<DB: Backend> crate::features::inbox::Queue<DB> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::features::format::check_on(&mut guard, Step::Inbox).await?;
         guard
-            .run(|conn| create_with_history::<DB>(conn, &[sql::INBOX_TABLE], Step::Inbox).erased())
+            .run(|conn| erased(create_with_history::<DB>(conn, &[sql::INBOX_TABLE], Step::Inbox)))
             .await
     }
 }
@@ -174,7 +172,7 @@ impl<DB: Backend> crate::features::finished::table::FinishedMessages<DB> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::features::format::check_on(&mut guard, Step::Finished).await?;
         guard
-            .run(|conn| create_with_history::<DB>(conn, &[sql::FINISHED_TABLE], Step::Finished).erased())
+            .run(|conn| erased(create_with_history::<DB>(conn, &[sql::FINISHED_TABLE], Step::Finished)))
             .await
     }
 }
@@ -219,9 +217,7 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
 
     // Create the tables for attempts, dead letters and effects only if a handler uses them.
     if handlers().any(Handler::needs_side_tables) {
-        create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters)
-            .erased()
-            .await?;
+        erased(create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters)).await?;
     }
 
     // Remember this schema or database, so that two which would derive the same keys for effects can be reported.

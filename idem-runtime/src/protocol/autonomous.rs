@@ -15,7 +15,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer_with;
 use crate::protocol::steps::{Nesting, Steps};
 use crate::util::codes;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::nesting;
 
 /// Runs and commits one statement that is written for all databases, in one round trip. If the statement has users'
@@ -44,7 +44,7 @@ pub(crate) async fn send_or<DB: Backend>(
     script: Script,
     failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
-    outside_transaction(guard, script, failed).erased().await
+    erased(outside_transaction(guard, script, failed)).await
 }
 
 async fn outside_transaction<DB: Backend>(
@@ -144,7 +144,7 @@ pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> 
 /// Begins a transaction for several statements. Like a delivery's, it is checked before COMMIT to be still the same
 /// transaction.
 pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
-    begin_and_configure(guard, DB::SYNTAX.settings).erased().await
+    erased(begin_and_configure(guard, DB::SYNTAX.settings)).await
 }
 
 async fn begin_and_configure<DB: Backend>(
@@ -177,7 +177,7 @@ async fn begin_with<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, statement:
         });
         stopped.await?;
     }
-    begin_outer_with(guard, statement, false).erased().await
+    erased(begin_outer_with(guard, statement, false)).await
 }
 
 /// Commits the transaction if `result` is `Ok`, and rolls it back otherwise.
@@ -188,10 +188,10 @@ pub(crate) async fn end<DB: Backend, T>(
 ) -> Result<T, Error> {
     let mut steps = Steps::on(guard, level);
     match &result {
-        Ok(_) => steps.commit().erased().await?,
+        Ok(_) => erased(steps.commit()).await?,
         Err(error) => {
             steps.armed.note_error(error);
-            steps.roll_back().erased().await;
+            erased(steps.roll_back()).await;
         }
     }
     result
@@ -215,9 +215,7 @@ impl<DB: Backend> Transaction<DB> {
     #[cfg(feature = "declarations")]
     pub(crate) async fn begin_brief(pool: &Pool<DB>) -> Result<Self, Error> {
         let mut guard = ConnectionGuard::acquire(pool).await?;
-        let level = begin_and_configure(&mut guard, DB::SYNTAX.brief_settings)
-            .erased()
-            .await?;
+        let level = erased(begin_and_configure(&mut guard, DB::SYNTAX.brief_settings)).await?;
         Ok(Self { guard, level })
     }
 
@@ -232,7 +230,7 @@ impl<DB: Backend> Transaction<DB> {
 
     #[cfg(feature = "outbox")]
     pub(crate) async fn roll_back(mut self) {
-        Steps::on(&mut self.guard, self.level).roll_back().erased().await;
+        erased(Steps::on(&mut self.guard, self.level).roll_back()).await;
     }
 }
 

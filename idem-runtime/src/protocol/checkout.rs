@@ -15,7 +15,7 @@ use crate::backend::compiled::entry;
 use crate::backend::transactions::commit_nothing;
 use crate::error::Error;
 use crate::error::step::Step;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{return_to_pool, spawn, timeout};
 
 /// A connection that has not answered for this long may have gone silent.
@@ -41,7 +41,7 @@ pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnecti
 
 entry! {
     fn ask<DB: Backend>(pool: &Pool<DB>) -> BoxFuture<'static, sqlx::Result<PoolConnection<DB>>> {
-        pool.acquire().erased()
+        erased(pool.acquire())
     }
 }
 

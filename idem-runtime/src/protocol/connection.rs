@@ -31,7 +31,7 @@ use crate::protocol::quota::Place;
 use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
 use crate::util::codes::Stale;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{can_spawn, nesting};
 use crate::verdict::received::Received;
 
@@ -230,7 +230,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     /// most deliveries that share a transaction never poll it.
     pub(crate) fn acquire(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
         let pool = pool.clone();
-        async move { Ok(Self::pooled(checkout::acquire(&pool).await?, &pool)) }.erased()
+        erased(async move { Ok(Self::pooled(checkout::acquire(&pool).await?, &pool)) })
     }
 
     pub(crate) fn pooled(connection: PoolConnection<DB>, pool: &Pool<DB>) -> Self {
@@ -343,7 +343,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             let _watch = self.watch_statement();
             let (conn, cleanup) = self.split();
             let was_closing = std::mem::replace(&mut cleanup.close, true);
-            transactions::commit_nothing::<DB>(conn).erased().await;
+            erased(transactions::commit_nothing::<DB>(conn)).await;
             cleanup.close = was_closing;
         }
     }

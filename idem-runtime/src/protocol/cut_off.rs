@@ -15,7 +15,7 @@ use crate::backend::Backend;
 use crate::backend::probe::{Interruption, Session};
 use crate::protocol::checkout::SILENCE;
 use crate::protocol::unanswered;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{spawn, timeout};
 
 /// Closes a connection on which a statement may be running, and ends that statement if there is an `interruption`.
@@ -33,13 +33,12 @@ pub(crate) fn close<DB: Backend>(
         // Keep the connection open until the KILL is done. Once it is closed, a proxy may give its session to another
         // client.
         Some(Interruption::Kill(session)) => {
-            let task = async move {
-                let killed = timeout(SILENCE, kill(&pool, &session, since).erased()).await;
+            drop(spawn(erased(async move {
+                let killed = timeout(SILENCE, erased(kill(&pool, &session, since))).await;
                 if !matches!(killed, Ok(Ok(true))) {
                     unanswered::close(connection, pool, since, permits);
                 }
-            };
-            drop(spawn(task.erased()));
+            })));
         }
         None => unanswered::close(connection, pool, since, permits),
     }
@@ -47,8 +46,8 @@ pub(crate) fn close<DB: Backend>(
 
 /// Connects outside the pool, which may have no connection to spare.
 async fn kill<DB: Backend>(pool: &Pool<DB>, session: &Session, since: Instant) -> sqlx::Result<bool> {
-    let mut conn = DB::Connection::connect_with(&pool.connect_options()).erased().await?;
+    let mut conn = erased(DB::Connection::connect_with(&pool.connect_options())).await?;
     let killed = DB::kill(&mut conn, session, since.elapsed()).await;
-    conn.close().erased().await.ok();
+    erased(conn.close()).await.ok();
     killed
 }

@@ -25,7 +25,7 @@ use crate::protocol::source::{Cached, Source};
 use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
@@ -224,7 +224,7 @@ fn claim<'a, 'l: 'a, DB: Backend>(
     on_commit: Option<OnCommit>,
     held_as: Hold,
 ) -> BoxFuture<'a, Result<ClaimedTransaction<'l, DB>, Error>> {
-    async move {
+    erased(async move {
         let (level, (mut held, cleanup)) = if held_as == Hold::Transaction {
             // The handler wants a `sqlx::Transaction`, so sqlx has to begin it. Until `_watch` is dropped, the pool's
             // watchdog gives up on a server that does not answer.
@@ -242,10 +242,9 @@ fn claim<'a, 'l: 'a, DB: Backend>(
 
         // Register the callback with which the source's cache remembers the message once it is committed.
         steps.armed.on_commit(on_commit);
-        let decision = steps.claim(request).erased().await;
+        let decision = erased(steps.claim(request)).await;
         Ok((held, cleanup, level, decision))
-    }
-    .erased()
+    })
 }
 
 /// Begins a delivery's transaction, or its savepoint, on the guard's connection.
@@ -308,7 +307,7 @@ pub(crate) async fn begin_group<DB: Backend>(
     request: Request<'_>,
     options: GroupOptions,
 ) -> Result<Nesting, Error> {
-    let mut level = begin_with(guard, request, DB::begin_group(options)).erased().await?;
+    let mut level = erased(begin_with(guard, request, DB::begin_group(options))).await?;
     guard.open_group(options);
     level.is_group = true;
     Ok(level)
@@ -320,9 +319,7 @@ pub(crate) async fn begin_outer<DB: Backend>(
     isolation: Option<Isolation>,
 ) -> Result<Nesting, Error> {
     let persistent = guard.may_prepare();
-    begin_outer_with(guard, DB::begin_outer(isolation), persistent)
-        .erased()
-        .await
+    erased(begin_outer_with(guard, DB::begin_outer(isolation), persistent)).await
 }
 
 /// Begins an outer transaction, which deliveries can then join, with `statement` as its BEGIN. Returns its nesting

@@ -19,7 +19,7 @@ use crate::backend::pool::PoolState;
 use crate::error::Error;
 use crate::protocol::checkout;
 use crate::protocol::connection::ConnectionGuard;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// The pause after the first test that proves nothing. It doubles each time, up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -52,7 +52,7 @@ impl Hooks {
     /// Whether the hooks are known to run no statement, so that a connection may skip them. Runs the test if it is due.
     /// Fails if the pool gives out no connection.
     pub(crate) async fn may_be_skipped<DB: Backend>(&self, pool: &Pool<DB>) -> Result<bool, Error> {
-        if !self.are_silent.load(Relaxed) && self.begin_test() && test(pool).erased().await? {
+        if !self.are_silent.load(Relaxed) && self.begin_test() && erased(test(pool)).await? {
             self.are_silent.store(true, Relaxed);
         }
         Ok(self.are_silent.load(Relaxed))

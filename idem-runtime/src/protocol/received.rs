@@ -13,7 +13,7 @@ use crate::protocol::autonomous;
 use crate::protocol::decide::Decision;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::group::HOLDS_UP;
 use crate::verdict::kind::Reason;
@@ -392,7 +392,7 @@ entry! {
             let given_up = received.trail().given_up.clone();
             for (consumer, key) in given_up {
                 let mark = mark_went_on(DB::SYNTAX, &consumer, &key);
-                match autonomous::run(&mut guard, &mark).erased().await {
+                match erased(autonomous::run(&mut guard, &mark)).await {
                     // Ignore a missing table of dead letters: this handler may use another database than the handler that
                     // stored the dead letter.
                     Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}

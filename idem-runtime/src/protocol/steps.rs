@@ -31,7 +31,7 @@ use crate::protocol::request::Request;
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::util::backoff::Retries;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::nesting;
 
 /// How often a claim is tried again after it lost a conflict with another transaction.
@@ -167,7 +167,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
             // The handler does not run, but commit in two cases: the message is a duplicate only by its business key,
             // so the new claim of its own key is kept; or this is a replay, which has recorded its progress in the dead
             // letter.
-            Ok(decision) if decision.is_kept() || self.level.replay.is_some() => self.commit().erased().await?,
+            Ok(decision) if decision.is_kept() || self.level.replay.is_some() => erased(self.commit()).await?,
             Ok(_) | Err(_) => {
                 #[cfg(feature = "testing")]
                 failpoints::ends();
@@ -190,9 +190,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
 
         // The replay of a dead letter also has to lock and update that letter, so it has its own steps.
         if let Some(replay) = self.level.replay {
-            return replay::claim::<DB>(conn, tx_state, request, options, replay)
-                .erased()
-                .await;
+            return erased(replay::claim::<DB>(conn, tx_state, request, options, replay)).await;
         }
         let started = Instant::now();
         let mut retries = None;
@@ -243,16 +241,16 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         trace: &mut Trace,
     ) -> Result<(), Error> {
         if let Some(json) = value
-            && let Err(error) = trace.within(self.store(consumer, keys, json).erased()).await
+            && let Err(error) = trace.within(erased(self.store(consumer, keys, json))).await
         {
-            let error = match trace.within(self.roll_back_and_check(Proof::Fitting).erased()).await {
+            let error = match trace.within(erased(self.roll_back_and_check(Proof::Fitting))).await {
                 RolledBack::Committed(committed) => committed,
                 RolledBack::Done | RolledBack::Failed(_) => error,
             };
             trace.failed(&error);
             return Err(error);
         }
-        let result = trace.within(self.commit().erased()).await;
+        let result = trace.within(erased(self.commit())).await;
         match &result {
             Ok(()) => trace.processed(),
             Err(error) => trace.failed(error),
@@ -331,7 +329,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
                 if self.level.is_outermost() && !error.is_before_commit() {
                     self.claimant = None;
                 }
-                match self.roll_back_and_check(Proof::Fitting).erased().await {
+                match erased(self.roll_back_and_check(Proof::Fitting)).await {
                     // The connection is returning the results of earlier statements. The error above may then have been
                     // an earlier statement's too, and the COMMIT may have succeeded, so report its outcome as unknown.
                     RolledBack::Failed(error @ sqlx::Error::Protocol(_)) if self.level.is_outermost() => {
@@ -366,9 +364,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         let at_seal: fn(sqlx::Error) -> Error = Error::at_seal;
         #[cfg(feature = "outbox")]
         let at_seal = match self.events {
-            Some(events) => self
-                .publish(events)
-                .erased()
+            Some(events) => erased(self.publish(events))
                 .await
                 .map(|()| Error::at_seal_with_events)?,
             None => at_seal,

@@ -21,7 +21,7 @@ use sqlx::{Connection as _, Pool};
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
 use crate::protocol::checkout::SILENCE;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, spawn, timeout};
 
 /// The server is only asked about its sessions once a connection has been out of its pool for this long. An ordinary
@@ -53,9 +53,9 @@ pub(crate) fn close<DB: Backend>(
     if abandoned.try_add(&pool) {
         return;
     }
-    let task = async move {
+    drop(spawn(erased(async move {
         // A ping returns once the statements before it have ended, or the connection has failed.
-        let ping = connection.ping().erased();
+        let ping = erased(connection.ping());
         let answered = select(ping, pool.close_event());
         let counted = async {
             sleep(LONG_WAIT.saturating_sub(since.elapsed())).await;
@@ -63,8 +63,7 @@ pub(crate) fn close<DB: Backend>(
         };
         select(answered, pin!(counted)).await;
         drop(permits);
-    };
-    drop(spawn(task.erased()));
+    })));
 }
 
 impl Abandoned {
@@ -89,7 +88,7 @@ impl Abandoned {
             // The statement of each abandoned connection began before the last of them was closed. If the server cannot
             // be asked, it is gone or full, so closing a connection does not add a session.
             let age = self.closed.lock().last().map_or_default(Instant::elapsed);
-            let stuck = timeout(SILENCE, count_stuck(pool, age).erased()).await;
+            let stuck = timeout(SILENCE, erased(count_stuck(pool, age))).await;
             let stuck = stuck.ok().flatten().unwrap_or_default();
             let mut closed = self.closed.lock();
             let ended = closed.len().saturating_sub(stuck);
@@ -102,12 +101,11 @@ impl Abandoned {
 /// Asks the server, on a new connection, how many of this user's statements have run for at least this long.
 async fn count_stuck<DB: Backend>(pool: &Pool<DB>, age: Duration) -> Option<usize> {
     let query = DB::count_stuck_sessions(age)?;
-    let mut conn = DB::Connection::connect_with(&pool.connect_options())
-        .erased()
+    let mut conn = erased(DB::Connection::connect_with(&pool.connect_options()))
         .await
         .ok()?;
     let result = DB::query(&mut conn, query).await;
-    conn.close().erased().await.ok();
+    erased(conn.close()).await.ok();
     let count = result.ok()?.rows.first()?.number(0).ok()?;
     count.try_into().ok()
 }

@@ -22,7 +22,7 @@ use crate::backend::transactions::Wait;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::checkout::SILENCE;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, timeout};
 
 /// How often the watchdog examines a delivery, and how long its *probe*, a query on a new connection, may take.
@@ -118,9 +118,9 @@ impl Watchdog {
                 if !DB::CLOSES {
                     return Ok(None);
                 }
-                let mut conn = DB::Connection::connect_with(&options).erased().await?;
+                let mut conn = erased(DB::Connection::connect_with(&options)).await?;
                 let probed = DB::probe(&mut conn, transaction.as_ref().map(|(id, age)| (id, *age))).await;
-                conn.close().erased().await.ok();
+                erased(conn.close()).await.ok();
                 probed
             })
         };
@@ -174,7 +174,7 @@ impl Watchdog {
             loop {
                 sleep(INTERVAL).await;
                 // Box this future, so that it does not add its size to the future of every delivery.
-                if let Some(abandoned) = self.examine(&watched).erased().await {
+                if let Some(abandoned) = erased(self.examine(&watched)).await {
                     return abandoned;
                 }
             }

@@ -5,17 +5,19 @@
 
 use futures_util::future::BoxFuture;
 
-/// Turns a future into a trait object. Use it for a large future that is rarely run, or that many others await.
-pub trait Erase: Future + Send + Sized {
-    /// Like `FutureExt::boxed`, but never inlined, so that each future has a single vtable. A crate then also reuses the
-    /// instances that its dependencies have compiled.
+/// Turns a future into a trait object. Use it for one that is large, or that many others await.
+#[inline]
+pub fn erased<'a, F: Future + Send + 'a>(future: F) -> BoxFuture<'a, F::Output> {
+    future.erase()
+}
+
+/// A method is compiled beside its type, whereas all instances of a function would share one codegen unit.
+trait Erase<'a>: Future + Send + Sized + 'a {
+    /// Never inlined, so that each future has a single vtable. A crate then also reuses its dependencies' instances.
     #[inline(never)]
-    fn erased<'a>(self) -> BoxFuture<'a, Self::Output>
-    where
-        Self: 'a,
-    {
+    fn erase(self) -> BoxFuture<'a, Self::Output> {
         Box::pin(self)
     }
 }
 
-impl<F: Future + Send> Erase for F {}
+impl<'a, F: Future + Send + 'a> Erase<'a> for F {}

@@ -6,14 +6,14 @@ pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
 pub(crate) use self::runtime::can_spawn;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to
 /// the pool. Dropping the future closes the connection.
 pub(crate) fn return_to_pool<DB: sqlx::Database>(
     connection: &mut sqlx::pool::PoolConnection<DB>,
 ) -> futures_util::future::BoxFuture<'static, ()> {
-    connection.return_to_pool().erased()
+    erased(connection.return_to_pool())
 }
 
 /// Tells whether a pool is closed or gone, without keeping it alive. sqlx documents its event only for `Pool::close`, but
@@ -74,7 +74,7 @@ pub(crate) mod nesting {
     use sqlx::{Database, SqlStr};
     use sqlx_core::transaction::TransactionManager;
 
-    use crate::util::erased::Erase as _;
+    use crate::util::erased::erased;
 
     /// sqlx's depth: 0 outside a transaction, 1 in one, and 1 more for each savepoint.
     pub(crate) fn depth<DB: Database>(conn: &DB::Connection) -> usize {
@@ -85,15 +85,15 @@ pub(crate) mod nesting {
         conn: &mut DB::Connection,
         statement: Option<SqlStr>,
     ) -> impl Future<Output = sqlx::Result<()>> + Send {
-        DB::TransactionManager::begin(conn, statement).erased()
+        erased(DB::TransactionManager::begin(conn, statement))
     }
 
     pub(crate) fn commit<DB: Database>(conn: &mut DB::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
-        DB::TransactionManager::commit(conn).erased()
+        erased(DB::TransactionManager::commit(conn))
     }
 
     pub(crate) fn rollback<DB: Database>(conn: &mut DB::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
-        DB::TransactionManager::rollback(conn).erased()
+        erased(DB::TransactionManager::rollback(conn))
     }
 
     /// Commits one level after the other, down to the depth `outer`.

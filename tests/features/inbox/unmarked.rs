@@ -109,6 +109,13 @@ async fn p2_an_unmarked_error_is_not_retried_if_the_rollback_has_left_a_write() 
 
     let written = sqlx::query_scalar("SELECT count(*) FROM audit");
     let written: i64 = written.fetch_one(&world.pool).await.unwrap();
-    assert_eq!(written, 1);
+    // MySQL 9.5 and later enforce GTID consistency by default, and then refuse such a write beside the claim.
+    let enforced = sqlx::raw_sql("SHOW VARIABLES WHERE variable_name = 'enforce_gtid_consistency' AND value = 'ON'");
+    if enforced.fetch_all(&world.pool).await.unwrap().is_empty() {
+        assert_eq!((written, world.script.count("book kept")), (1, 1));
+    } else {
+        assert_eq!(written, 0);
+        assert!(world.letters().await[0].contains("GTID consistency"));
+    }
     assert_eq!(world.script.count("book undone"), 5);
 }

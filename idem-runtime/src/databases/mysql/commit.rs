@@ -15,7 +15,7 @@ use crate::databases::mysql::group::GroupXid;
 use crate::databases::mysql::query::{QueryResult, desynced, next_nonce, query};
 use crate::databases::mysql::tx_state::{Settings, TxState, select_settings};
 use crate::util::codes::{self, ErrorClass};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// Checks that the transaction is still the one that inserted the claim, and commits it. Returns the session's settings
 /// as the handler left them.
@@ -94,7 +94,7 @@ async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> R
     // The INSERT of the events also fails if the handler lost the transaction, because the session is read-only outside
     // it. Check for that, and report the lost transaction instead of the INSERT's error.
     if !matches!(codes::classify(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
-        tx_state.prove(conn).erased().await.map_err(CommitFailure::Seal)?;
+        erased(tx_state.prove(conn)).await.map_err(CommitFailure::Seal)?;
     }
     Err(CommitFailure::Events(error))
 }

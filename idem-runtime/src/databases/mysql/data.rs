@@ -11,7 +11,7 @@ use crate::backend::query::Query as _;
 use crate::backend::statement::Statement;
 use crate::databases::mysql::query::{self, QueryResult, next_nonce};
 use crate::databases::staging::{self, Place, Staged};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 const SLOTS: usize = 64;
 
@@ -30,7 +30,7 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: &Statement) ->
         return query::query(conn, pack(statements).text).await;
     }
     let nonce = next_nonce();
-    let statements = match stage(conn, statements, nonce).erased().await {
+    let statements = match erased(stage(conn, statements, nonce)).await {
         Ok(statements) => statements,
         Err(error) => {
             return QueryResult {

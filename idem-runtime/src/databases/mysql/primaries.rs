@@ -14,7 +14,7 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::databases::mysql::query::{next_nonce, query};
 use crate::util::codes::Unfit;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// Appends the column that [`check_claim`] reads to a SELECT, except on MariaDB, which has no Group Replication.
 pub(crate) const SERVER: &str = " /*!50720 , CONCAT(@@server_uuid, ' ', DATABASE()) */";
@@ -46,7 +46,7 @@ pub(crate) async fn check_claim(conn: &mut MySqlConnection, row: &MySqlRow) -> s
         return Ok(());
     }
     let checked_at = Instant::now();
-    let has_plugin = has_plugin(conn).erased().await?;
+    let has_plugin = erased(has_plugin(conn)).await?;
     let trusted_since = if has_plugin { Some(checked_at) } else { None };
     passed().insert(server.to_vec(), trusted_since);
     Ok(())

@@ -10,7 +10,7 @@ use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
 
 use crate::databases::postgres::query::desynced;
 use crate::util::codes::{self, ErrorClass};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::util::sqlx_internals::{nesting, sleep};
 
@@ -46,7 +46,7 @@ async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> 
         return Err(desynced());
     }
     // Drain the errors of queued statements first, since each would keep the next statement from being sent.
-    while let Err(error) = conn.ping().erased().await {
+    while let Err(error) = erased(conn.ping()).await {
         if error.as_database_error().is_none() {
             return Err(error);
         }

@@ -17,7 +17,7 @@ use crate::databases::postgres::query::{check, desynced, query};
 use crate::databases::postgres::tx_state::{COLUMNS, TxState};
 use crate::databases::postgres::{bound, seek, shortcut};
 use crate::message::version::ClaimedVersion;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// Inserts one claim. `processed_at` is `clock_timestamp()` and not `now()`, which is when the transaction began: a
 /// caller's transaction may have been open for a long time, and the claim would then be pruned before its window is
@@ -217,15 +217,13 @@ impl Claims for Postgres {
             let text = format!("SELECT {nonce}::pg_catalog.int8, {}", tx_state.seal_joined());
             query(conn, text).await.whole(nonce)?;
         } else if !tx_state.is_sealed {
-            restore = tx_state.expected()?.before_writing(conn).erased().await?;
+            restore = erased(tx_state.expected()?.before_writing(conn)).await?;
             tx_state.is_sealed = restore.is_none() && tx_state.group.is_none();
         }
 
         let mut rows = 0;
         for claim in claim_keys {
-            let stored = bound::execute(conn, store_result(options.consumer, claim, json))
-                .erased()
-                .await?;
+            let stored = erased(bound::execute(conn, store_result(options.consumer, claim, json))).await?;
             for row in stored.rows {
                 rows += u64::from(row.count(0)?);
             }

@@ -13,7 +13,7 @@ use crate::databases::postgres::query::{QueryResult, desynced, is_disagreement, 
 use crate::databases::postgres::seal::{SEAL, put_back_joined_settings};
 use crate::databases::postgres::tx_state::{Sealing, TxState};
 use crate::databases::postgres::wait::Keepalives;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::detached::start;
 use crate::util::sqlx_internals::nesting;
 
@@ -144,10 +144,7 @@ async fn add_seal(
     let expected = tx_state.expected()?;
     let is_sealed = tx_state.is_sealed || events.is_some();
     if let Some(events) = events {
-        let restore = events
-            .write(conn, expected, tx_state.is_sealed, packet)
-            .erased()
-            .await?;
+        let restore = erased(events.write(conn, expected, tx_state.is_sealed, packet)).await?;
         // A group's own seal follows, and has to come first in the packet.
         if let Some(restore) = restore.filter(|_| tx_state.group.is_none()) {
             packet.push(restore);

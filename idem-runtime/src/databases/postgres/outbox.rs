@@ -15,7 +15,7 @@ use crate::databases::postgres::query::BOUND;
 use crate::databases::postgres::query::quote;
 use crate::features::inbox::readers;
 use crate::util::backoff::Backoff;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, timeout};
 
 /// The start of a notification's payload, if it is only meant for the relays of the tenant whose name follows. All schemas
@@ -64,7 +64,7 @@ impl OutboxQueries for Postgres {
                 let backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
                 let mut failures = 0_u32;
                 loop {
-                    listen(pool, wakeup, deadline, &mut failures).erased().await;
+                    erased(listen(pool, wakeup, deadline, &mut failures)).await;
                     sleep(backoff.delay(failures)).await;
                     failures = failures.saturating_add(1);
                 }

@@ -15,7 +15,7 @@ use crate::backend::transactions::random_number;
 use crate::databases::postgres::query::{code, quote, run, scalar, scalars};
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes::{self, ErrorClass};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::finding::Finding;
 use crate::util::sqlx_internals::{SQLX_STATEMENT, sleep, timeout};
 
@@ -51,8 +51,8 @@ impl Observations {
 /// Returns whether the connections go through a pooler in transaction mode. Fails if the test could not be completed.
 pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool> {
     let clients = async {
-        let first = PgConnection::connect_with(options).erased().await?;
-        Ok(Some([first, PgConnection::connect_with(options).erased().await?]))
+        let first = erased(PgConnection::connect_with(options)).await?;
+        Ok(Some([first, erased(PgConnection::connect_with(options)).await?]))
     };
     Ok(observe(clients, false).await?.is_pooled())
 }
@@ -63,7 +63,7 @@ pub(super) async fn examine(pool: &PgPool) -> Option<Pooler> {
     let size = pool.size();
     let seen = observe(clients(pool), true).await;
     if pool.size() < size {
-        timeout(LIMIT, wait_for_room(pool).erased()).await.ok();
+        timeout(LIMIT, erased(wait_for_room(pool))).await.ok();
     }
     let intercepts = seen.as_ref().is_ok_and(|seen| seen.is_intercepted && !seen.has_failed);
     let finding = finding(seen)?;
@@ -109,7 +109,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
     let mut spare = pool.size();
     let mut clients = Vec::new();
     while clients.len() < 2 {
-        let refusal = match PgConnection::connect_with(&options).erased().await {
+        let refusal = match erased(PgConnection::connect_with(&options)).await {
             Ok(conn) => {
                 clients.push(conn);
                 continue;
@@ -121,7 +121,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
         // A pooler admits more clients than it has sessions. So if the role's own limit on the server has refused the
         // connection (too_many_connections), each of this pool's connections has a session of its own.
         if code(&refusal).as_deref() == Some("53300") && spare > 0 {
-            let mut guard = ConnectionGuard::pooled(pool.acquire().erased().await?, pool);
+            let mut guard = ConnectionGuard::pooled(erased(pool.acquire()).await?, pool);
             if guard.run(|conn| scalar(conn, IS_ROLE_AT_ITS_LIMIT, &[])).await? {
                 return Ok(None);
             }
@@ -133,7 +133,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
             return Err(refusal);
         }
         spare -= 1;
-        clients.push(pool.acquire().erased().await?.detach());
+        clients.push(erased(pool.acquire()).await?.detach());
     }
     Ok(clients.try_into().ok())
 }
@@ -141,7 +141,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
 /// Waits until the pool can replace a connection that the test has taken. A server that is at its limit may see the new
 /// connection before it sees that the old one has closed, and would then refuse the pool's next user.
 async fn wait_for_room(pool: &PgPool) {
-    while let Err(sqlx::Error::Database(_)) = pool.acquire().erased().await {
+    while let Err(sqlx::Error::Database(_)) = erased(pool.acquire()).await {
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -155,7 +155,7 @@ async fn observe(
     let mut seen = Observations::default();
     let test = async {
         match clients.await? {
-            Some(clients) => take_turns(clients, prepares, &mut seen).erased().await,
+            Some(clients) => erased(take_turns(clients, prepares, &mut seen)).await,
             None => Ok(()),
         }
     };
@@ -186,7 +186,7 @@ async fn take_turns(mut clients: [PgConnection; 2], prepares: bool, seen: &mut O
     for mut conn in clients {
         // Close the prepared statement, which a pooler that does not track it would leave in the server's session.
         conn.clear_cached_statements().await.ok();
-        conn.close().erased().await.ok();
+        erased(conn.close()).await.ok();
     }
     Ok(())
 }

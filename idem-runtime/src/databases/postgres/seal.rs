@@ -8,7 +8,7 @@ use crate::backend::transactions::next_nonce;
 use crate::databases::postgres::joined_settings;
 use crate::databases::postgres::query::{BoundQuery, Template, fetch_own, keeps_statements, quote};
 use crate::databases::postgres::wait::STOP_WATCHING;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// The seal whose answer the client checks. Setting a value to itself undoes a `SET` that a `SET LOCAL` hides.
 static REPORT: LazyLock<String> = LazyLock::new(|| {
@@ -56,7 +56,7 @@ impl Expected<'_> {
         let is_open = row.try_get::<Option<i64>, _>(4)? == Some(self.xid);
         let has_joined_settings: bool = row.try_get(5)?;
         if is_open && (has_joined_settings || Settings::read(&row)? != *self.settings) {
-            fetch_own(conn, self.bind(&RESTORE.sql, nonce), nonce).erased().await?;
+            erased(fetch_own(conn, self.bind(&RESTORE.sql, nonce), nonce)).await?;
         }
         Ok(is_open)
     }

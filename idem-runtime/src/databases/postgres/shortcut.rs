@@ -27,7 +27,7 @@ use crate::databases::postgres::query::{Template, code, desynced, fetch_own, is_
 use crate::databases::postgres::seal::{SEAL, Settings};
 use crate::databases::postgres::tx_state::{Sealing, TxState};
 use crate::databases::postgres::wait::{Keepalives, PROBES, WATCH_CLIENT};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::timeout;
 
 /// Is sent right after BEGIN, and fails instead of waiting. The claim would otherwise wait for this table lock before
@@ -199,8 +199,8 @@ pub(crate) async fn claim(
     };
     // Box the future, so that a delivery whose claim was chained does not pay for its size.
     let claimed = if shortcut.is_held() {
-        claiming.erased().await
-    } else if let Ok(claimed) = timeout(DEADLINE, claiming).erased().await {
+        erased(claiming).await
+    } else if let Ok(claimed) = erased(timeout(DEADLINE, claiming)).await {
         claimed
     } else {
         // The claim met a wait that its lock timeout does not cover. Make the pool avoid the shortcut for a while.

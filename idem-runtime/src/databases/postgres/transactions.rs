@@ -31,7 +31,7 @@ use crate::databases::postgres::tx_state::{TxState, claim_savepoint, has_restore
 use crate::databases::postgres::{aborted, bound, committed_claim, shortcut, wait};
 use crate::util::codes;
 use crate::util::codes::ErrorClass;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
@@ -100,7 +100,7 @@ impl Transactions for Postgres {
     }
 
     async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
-        commit::commit_foreign(conn).erased().await
+        erased(commit::commit_foreign(conn)).await
     }
 
     async fn roll_back_claim(conn: &mut PgConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
@@ -128,7 +128,7 @@ impl Transactions for Postgres {
     }
 
     async fn drain(conn: &mut PgConnection) -> sqlx::Result<()> {
-        sqlx::Connection::flush(conn).erased().await
+        erased(sqlx::Connection::flush(conn)).await
     }
 
     async fn release(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
@@ -155,7 +155,7 @@ impl Transactions for Postgres {
 
         // The seal restores the settings, which belong to the caller from here on.
         packet.send(conn).await.whole(nonce)?;
-        bound::execute(conn, insert).erased().await?;
+        erased(bound::execute(conn, insert)).await?;
         Self::release(conn, outer).await
     }
 
@@ -206,7 +206,7 @@ impl Transactions for Postgres {
     /// Leaves the transaction aborted. A ROLLBACK would be unsafe: sqlx would not know of it, and the caller's next
     /// write would run outside any transaction.
     async fn doom(conn: &mut PgConnection, outer: usize) {
-        aborted::restore(conn, outer).erased().await;
+        erased(aborted::restore(conn, outer)).await;
     }
 
     /// Rolls back to the savepoint, and selects a unique number (a nonce) to detect a result that was left on the
@@ -252,11 +252,11 @@ impl Transactions for Postgres {
     }
 
     async fn after_failed_savepoint(conn: &mut PgConnection, outer: usize) {
-        aborted::restore(conn, outer).erased().await;
+        erased(aborted::restore(conn, outer)).await;
     }
 
     async fn disconnect(conn: &mut PgConnection) {
-        aborted::disconnect(conn).erased().await;
+        erased(aborted::disconnect(conn)).await;
     }
 
     /// Does nothing. After an error, PostgreSQL aborts a transaction instead of ending it, and so refuses later writes
@@ -388,7 +388,7 @@ async fn roll_back_own(
         if !returns_to_pool {
             // Start sending the queued ROLLBACK, without waiting for its result. Whatever does not fit into the
             // socket's buffer now is sent with the connection's next use.
-            start(conn.ping().erased());
+            start(erased(conn.ping()));
         }
     }
     let has_committed = result.first(nonce)?.try_get(1)?;

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::error::cause::Cause;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{AsyncSemaphore, sleep, spawn, timeout};
 
 const PERMITS: u32 = 1 << 24;
@@ -86,13 +86,12 @@ pub(crate) async fn alone(consumer: &str, crashes: u32, solitude: Solitude) -> R
     let exclusion = Arc::new(Mutex::new(Some(entry)));
     if let Solitude::Brief = solitude {
         let exclusion = Arc::downgrade(&exclusion);
-        let task = async move {
+        drop(spawn(erased(async move {
             sleep(MOMENT).await;
             if let Some(exclusion) = exclusion.upgrade() {
                 exclusion.lock().take();
             }
-        };
-        drop(spawn(task.erased()));
+        })));
     }
     // `entry` is released before `turn`, so the deliveries that have waited for it go before the next suspect.
     Ok(Box::new((name, running, exclusion, turn)))

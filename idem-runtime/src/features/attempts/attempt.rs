@@ -28,7 +28,7 @@ use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Connecting;
 use crate::protocol::steps::failure::is_committed;
 use crate::protocol::{autonomous, failpoints};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::blame::Failure;
 use crate::verdict::circuit::{Charge, Symptom};
@@ -140,7 +140,7 @@ impl<DB: Backend> Attempt<DB> {
         self.admit(message).await?;
         let mut guard = connecting.await?;
         if self.redelivery(message).is_some() {
-            guard = self.record_start(guard, message, &mut || {}).erased().await?;
+            guard = erased(self.record_start(guard, message, &mut || {})).await?;
         }
         self.begin_work(message);
         Ok(guard)
@@ -388,10 +388,7 @@ impl<DB: Backend> Attempt<DB> {
     async fn find_dropped_claim(&self, message: &MessageRequest<'_>) -> Option<Error> {
         self.abort.as_ref()?;
         let dropped = self.received.trail().dropped_claim.take()?;
-        if !is_committed(&self.pool, &dropped, message.consumer, message.name())
-            .erased()
-            .await
-        {
+        if !erased(is_committed(&self.pool, &dropped, message.consumer, message.name())).await {
             return None;
         }
         let claim = CommittedClaim {
@@ -463,7 +460,7 @@ impl<DB: Backend> Attempt<DB> {
             {
                 let storing_error =
                     last_error::write(&mut guard, message.identity(), &self.received, &failure.text, after);
-                storing_error.erased().await.ok();
+                erased(storing_error).await.ok();
                 Ok(verdict)
             }
             verdict => Ok(verdict),
@@ -517,10 +514,10 @@ impl<DB: Backend> Attempt<DB> {
         const AT_ONCE: Duration = Duration::from_secs(3);
         let options = self.pool.connect_options();
         let probe = timeout(AT_ONCE, async {
-            let mut conn = DB::Connection::connect_with(&options).erased().await?;
+            let mut conn = erased(DB::Connection::connect_with(&options)).await?;
             // Run a query too, because a pooler accepts logins while its database is down.
             DB::run(&mut conn, "SELECT 1").await?;
-            conn.close().erased().await
+            erased(conn.close()).await
         });
         let probed = probe.await.unwrap_or(Err(sqlx::Error::PoolTimedOut));
         probed.map_err(Error::database(Step::Acquire))?;

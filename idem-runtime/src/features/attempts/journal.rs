@@ -10,7 +10,7 @@ use crate::backend::Backend;
 use crate::error::Error;
 use crate::features::attempts::starts::{self, Start};
 use crate::protocol::connection::ConnectionGuard;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{AsyncSemaphore, spawn, timeout};
 
 /// How long a delivery waits for another delivery to record its start in a shared statement. The wait is bounded
@@ -122,12 +122,11 @@ impl<DB: Backend> Drop for Journal<DB> {
     fn drop(&mut self) {
         let due = std::mem::take(&mut self.state.lock().finished);
         if let Some(pool) = due.first().map(|start| start.pool.clone()) {
-            let task = async move {
+            drop(spawn(erased(async move {
                 if let Ok(mut guard) = ConnectionGuard::acquire(&pool).await {
                     starts::finish(&mut guard, &due).await;
                 }
-            };
-            drop(spawn(task.erased()));
+            })));
         }
     }
 }

@@ -9,7 +9,7 @@ use sqlx::Pool;
 use crate::backend::Backend;
 use crate::backend::compiled::entry;
 use crate::protocol::autonomous;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, spawn};
 
 /// A delivery that the database has recorded as started. A start without a recorded end counts as a crash. So if this
@@ -57,7 +57,7 @@ impl<DB: Backend> Drop for Run<DB> {
 
 entry! {
     fn spawn_recording<DB: Backend>(run_id: i64, pool: Pool<DB>, clear: String) {
-        drop(spawn(record_later(run_id, pool, clear).erased()));
+        drop(spawn(erased(record_later(run_id, pool, clear))));
     }
 }
 

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::mailbox::Mailbox;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, spawn, timeout};
 use crate::verdict::moment::Moment;
 
@@ -135,7 +135,7 @@ fn enqueue<DB: Backend>(
     if state.task.strong_count() == 0 {
         let token = Arc::new(());
         state.task = Arc::downgrade(&token);
-        drop(spawn(run(pool.clone(), Arc::clone(poller), token).erased()));
+        drop(spawn(erased(run(pool.clone(), Arc::clone(poller), token))));
     }
     Some(mailbox)
 }

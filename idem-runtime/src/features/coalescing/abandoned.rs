@@ -14,7 +14,7 @@ use crate::protocol::driver::begin;
 use crate::protocol::request::{BatchEntry, BatchRequest, MessageRequest, Request};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::steps::Steps;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::sleep;
 
 /// How long the deliveries of an abandoned transaction wait for the server to release their claims, beyond that
@@ -65,8 +65,8 @@ pub(crate) async fn wait_for_release<DB: Backend>(
 async fn try_claim<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, claim: Request<'_>) -> Result<(), Error> {
     let level = begin(guard, claim).await?;
     let mut steps = Steps::on(guard, level);
-    if steps.claim(claim).erased().await?.is_fresh() {
-        steps.roll_back().erased().await;
+    if erased(steps.claim(claim)).await?.is_fresh() {
+        erased(steps.roll_back()).await;
     }
     Ok(())
 }

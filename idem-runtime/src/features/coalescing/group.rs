@@ -34,7 +34,7 @@ use crate::protocol::driver::begin_group;
 use crate::protocol::request::{BatchRequest, Request};
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::watchdog::Watchdog;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{spawn, timeout};
 
 type Guard<DB> = Box<ConnectionGuard<'static, DB>>;
@@ -107,7 +107,7 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
 
     // Take the caller's watchdog along, if there is one. It ends work whose connection has gone silent.
     let watchdog = Watchdog::current();
-    let task = async move {
+    drop(spawn(erased(async move {
         let mut running = pin!(async {
             let running = Box::pin(group.run(Box::new(guard), &pool));
             match watchdog {
@@ -118,8 +118,7 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
         // Poll the shared transaction until it ends. Each time `backstop` has passed, drop it if all of its deliveries
         // have been cancelled.
         while timeout(backstop, &mut running).await.is_err() && !seats.iter().all(|seat| seat.has_left()) {}
-    };
-    drop(spawn(task.erased()));
+    })));
 }
 
 impl<DB: Backend> Group<DB> {
@@ -187,7 +186,7 @@ impl<DB: Backend> Group<DB> {
             (Err(fallback), guard) => {
                 self.end = End::RolledBack(fallback);
                 if let Some(guard) = guard {
-                    Steps::on(guard, level).roll_back().erased().await;
+                    erased(Steps::on(guard, level).roll_back()).await;
                 }
                 // Check for a body's own COMMIT, and repair what it did. `repair` takes a new connection if this one is
                 // broken. It gets a time limit, because the deliveries are waiting for their outcome.
@@ -385,7 +384,7 @@ impl<DB: Backend> Group<DB> {
         #[cfg(feature = "outbox")]
         self.events.iter().for_each(|events| steps.publishes(events));
         let started = Instant::now();
-        let committed = steps.commit().erased().await;
+        let committed = erased(steps.commit()).await;
         self.measured.time_of_commit = started.elapsed();
         self.end = match committed {
             Ok(()) => End::Committed,

@@ -24,7 +24,7 @@ use crate::protocol::request::MessageRequest;
 use crate::protocol::steps::Steps;
 use crate::registry::retain::Retain;
 use crate::registry::{Handler, handlers};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 use crate::verdict::moment::Moment;
@@ -107,7 +107,7 @@ impl<'a> GiveUp<'a> {
         self,
         guard: &'a mut ConnectionGuard<'_, DB>,
     ) -> BoxFuture<'a, Result<GiveUpOutcome, Error>> {
-        async move {
+        erased(async move {
             // Fail if the message is too large to store. One that was read from the database is known to fit.
             if !self.received.0.is_from_database {
                 let size = self.received.payload().len() + encode_headers(self.received.headers()).len();
@@ -121,7 +121,7 @@ impl<'a> GiveUp<'a> {
             let written = match claims {
                 // No new dead letter is needed. If the message has one with another payload, keep this payload too.
                 Ok(Err(decided)) => {
-                    Steps::on(guard, nesting).roll_back().erased().await;
+                    erased(Steps::on(guard, nesting).roll_back()).await;
                     return self.keep_copy(guard, decided).await;
                 }
                 // Refuse to dead-letter a delivery that is so old that another one may have processed the message and
@@ -141,8 +141,7 @@ impl<'a> GiveUp<'a> {
             let (id, tombstone, is_first) = autonomous::end(guard, nesting, written).await?;
             self.report(id, tombstone.attempts, is_first);
             Ok((Put::Stored(id), Some(tombstone)))
-        }
-        .erased()
+        })
     }
 
     /// Handles a message that needs no new dead letter. If it already has a letter with another payload, stores the new

@@ -31,7 +31,7 @@ use crate::features::declarations::table::Snapshot;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::finding::{Finding, Report};
 use crate::util::sqlx_internals::sleep;
 
@@ -163,7 +163,7 @@ impl Program {
     async fn read<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Reading>, Error> {
         let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
         let Some(stored) = stored else { return Ok(None) };
-        let mut facts = Facts::gather(pool, self, &stored).erased().await?;
+        let mut facts = erased(Facts::gather(pool, self, &stored)).await?;
         for inbox in lost_routes::inboxes(self, &stored, &facts.fleet) {
             facts.read_waiting_types(pool, inbox).await?;
         }

@@ -17,7 +17,7 @@ use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::steps::Steps;
 use crate::registry::retain::Retain;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// The most rows in one chunk. Rows that are archived to a file pass through memory, with up to 128 KiB each.
 const LARGEST_CHUNK: u32 = 500;
@@ -155,7 +155,7 @@ async fn remove_effects<DB: Backend>(
     // sent, so roll back.
     let error = match taken {
         Ok((removed, lines)) => match archive
-            .write_and_commit(lines, async { steps.commit().erased().await })
+            .write_and_commit(lines, async { erased(steps.commit()).await })
             .await
         {
             Err(error @ PruneError::Archive(_)) => error,
@@ -163,7 +163,7 @@ async fn remove_effects<DB: Backend>(
         },
         Err(error) => PruneError::Database(Error::at_letters(error)),
     };
-    steps.roll_back().erased().await;
+    erased(steps.roll_back()).await;
     Err(error)
 }
 

@@ -14,7 +14,7 @@ use crate::features::effects::effect::{Answer, Failed, Json};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::steps::Steps;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 /// The user's `read`, with JSON in place of its request.
 pub trait Reads<DB: Backend>: Send + Sync {
@@ -56,7 +56,7 @@ pub(super) async fn read_only<DB: Backend>(
     let answer = read.read(guard.connection()).await;
     let after = changes::<DB>(guard.connection()).await;
     let has_changed = before.is_some() && after.is_some() && before != after;
-    Steps::on(guard, level).roll_back().erased().await;
+    erased(Steps::on(guard, level).roll_back()).await;
     if has_changed || answer.as_ref().is_err_and(|failed| is_refused_write(&*failed.source)) {
         let why = "it has tried to write or to lock rows, but may only read; do that in the handler's body";
         return Ok(Err(Failed::rejected(why)));

@@ -38,7 +38,7 @@ use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::steps::Steps;
 use crate::util::backoff::Retries;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::moment::Moment;
 
@@ -155,9 +155,9 @@ pub(crate) async fn try_claim<DB: Backend>(
     let request = Request::Message(message);
     let level = begin(guard, request).await?;
     let mut steps = Steps::on(guard, level);
-    let decision = steps.claim(request).erased().await?;
+    let decision = erased(steps.claim(request)).await?;
     if decision.is_fresh() {
-        steps.roll_back().erased().await;
+        erased(steps.roll_back()).await;
     }
     Ok(decision)
 }

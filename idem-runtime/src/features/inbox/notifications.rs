@@ -19,7 +19,7 @@ use crate::backend::pool::PoolState;
 use crate::backend::route::Route;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::readers::{InboxName, is_read_here};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{can_spawn, nesting, return_to_pool, sleep, spawn, timeout};
 
 /// The pause before each try to get an idle connection. The first also gives the sender time to commit.
@@ -76,7 +76,7 @@ impl<DB: Backend> Queue<DB> {
         };
         let statement = (notifications.notify_inbox)(&payload);
         let pool = self.pool.clone();
-        let task = async move {
+        drop(spawn(erased(async move {
             let notifying = async {
                 while tasks.has_request(&name.inbox, &is_due) {
                     notify(&pool, &state, &statement, &is_due).await;
@@ -84,8 +84,7 @@ impl<DB: Backend> Queue<DB> {
                 }
             };
             pool.close_event().do_until(notifying).await.ok();
-        };
-        drop(spawn(task.erased()));
+        })));
     }
 
     /// For a process that is about to exit: waits until its notification has been sent or given up.
@@ -171,7 +170,7 @@ impl<DB: Backend> Borrowed<DB> {
 
     async fn is_alive(&mut self) -> bool {
         let Some(connection) = &mut self.0 else { return false };
-        matches!(timeout(DEADLINE, connection.ping().erased()).await, Ok(Ok(())))
+        matches!(timeout(DEADLINE, erased(connection.ping())).await, Ok(Ok(())))
     }
 
     async fn send(mut self, statement: &str) -> sqlx::Result<()> {

@@ -23,7 +23,7 @@ use crate::features::outbox::queries::{PAGE, read_rows};
 use crate::features::outbox::reach;
 use crate::features::outbox::status::Status;
 use crate::protocol::autonomous;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::sleep;
 
 /// The outbox: a table of events that commit with your transactions, until a [`relay`](Self::relay) sends them to a
@@ -174,7 +174,7 @@ impl<DB: Backend> Outbox<DB> {
     pub async fn announce(&self) {
         self.pool
             .close_event()
-            .do_until(self.notify_others().erased())
+            .do_until(erased(self.notify_others()))
             .await
             .ok();
     }

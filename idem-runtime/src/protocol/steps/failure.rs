@@ -13,7 +13,7 @@ use crate::protocol::failpoints;
 use crate::protocol::steps::{ROLLBACK_DEADLINE, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::timeout;
 
 impl<'s, DB: Backend> Steps<'s, DB> {
@@ -95,7 +95,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
 
         if let (Some(claimant), Some(claim)) = (self.claimant, &suspect) {
             if let (None, Some(pool)) = (answer, claimant.pool) {
-                answer = Some(is_committed(pool, claim, consumer, key).erased().await);
+                answer = Some(erased(is_committed(pool, claim, consumer, key)).await);
             }
             if answer == Some(true) {
                 return RolledBack::Committed(claimant.note_committed_claims());
@@ -111,9 +111,9 @@ impl<'s, DB: Backend> Steps<'s, DB> {
 /// Asks on a new connection, because the pool's may all be in use. Any doubt counts as no.
 pub(crate) async fn is_committed<DB: Backend>(pool: &Pool<DB>, claim: &OwnClaim, consumer: &str, key: &str) -> bool {
     let asking = async {
-        let mut conn = DB::Connection::connect_with(&pool.connect_options()).erased().await?;
+        let mut conn = erased(DB::Connection::connect_with(&pool.connect_options())).await?;
         let is_committed = DB::is_committed(&mut conn, claim, consumer, key).await;
-        conn.close().erased().await.ok();
+        erased(conn.close()).await.ok();
         is_committed
     };
     matches!(timeout(ROLLBACK_DEADLINE, asking).await, Ok(Ok(true)))

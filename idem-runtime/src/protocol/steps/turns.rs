@@ -7,7 +7,7 @@ use crate::backend::options::GroupOptions;
 use crate::error::Error;
 use crate::message::value::InvalidValue;
 use crate::protocol::steps::Steps;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 
 impl<DB: Backend> Steps<'_, DB> {
     /// Ends the work of one delivery in a shared transaction, after its body succeeded. Checks that the transaction is
@@ -33,7 +33,7 @@ impl<DB: Backend> Steps<'_, DB> {
         // check above has run.
         self.expect_depth(1)?;
         match value {
-            Some(json) => self.store(consumer, &[claim], json).erased().await,
+            Some(json) => erased(self.store(consumer, &[claim], json)).await,
             None => Ok(()),
         }
     }

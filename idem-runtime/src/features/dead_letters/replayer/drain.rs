@@ -22,7 +22,7 @@ use crate::features::dead_letters::replayer::replay::End;
 use crate::features::dead_letters::replayer::run::{RunTally, Shutdown};
 use crate::features::dead_letters::replayer::untried::first_untried;
 use crate::features::dead_letters::replayer::{Pass, ReplayHandler, Replayer};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{AsyncSemaphore, timeout};
 
 struct Drain<'a, 'r, 'h, DB: Backend> {
@@ -114,7 +114,7 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
                 if self.is_over() || !self.replayer.bounded(lease.keep()).await? {
                     return Ok(());
                 }
-                if let Some(End::Outage(_) | End::Interrupted(_)) = self.try_once(id).erased().await? {
+                if let Some(End::Outage(_) | End::Interrupted(_)) = erased(self.try_once(id)).await? {
                     *self.handler.interrupted.lock() = Some(std::mem::take(&mut self.pass.lock()));
                     return Ok(());
                 }
@@ -132,7 +132,7 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
             // Ignore errors. If the database is at fault, the sequence meets them too.
             while let Ok(Some(id)) = self.next_to_overtake(consumer).await {
                 let _permit = self.overtaking.acquire(1).await;
-                if let Ok(Some(End::Outage(_) | End::Interrupted(_))) = self.try_once(id).erased().await {
+                if let Ok(Some(End::Outage(_) | End::Interrupted(_))) = erased(self.try_once(id)).await {
                     return;
                 }
             }

@@ -24,7 +24,7 @@ use crate::features::dead_letters::replayer::{ReplayHandler, Replayer, Replays};
 use crate::features::dead_letters::telemetry;
 use crate::features::health::HealthText;
 use crate::features::{format, reach};
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::group;
 
@@ -107,7 +107,7 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// If the pool is closed.
     pub async fn run_until(&self, stop: impl Future) -> Result<(), Error> {
         let shutdown = Shutdown::default();
-        match select(pin!(stop), self.runs(&shutdown).erased()).await {
+        match select(pin!(stop), erased(self.runs(&shutdown))).await {
             Either::Left((_, runs)) if shutdown.has_lease.load(Relaxed) => {
                 shutdown.is_requested.store(true, Relaxed);
                 runs.await
@@ -123,7 +123,7 @@ impl<DB: Backend> Replayer<'_, DB> {
             let mut schedule = Schedule::start("replayer", &self.pool, self.every);
             loop {
                 let mut run = RunTally::default();
-                let result = self.replay_marked(&mut run, shutdown).erased().await;
+                let result = erased(self.replay_marked(&mut run, shutdown)).await;
                 let result = result.inspect_err(&self.on_error);
                 if shutdown.is_requested() {
                     return Ok(());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::util::backoff::Backoff;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, timeout};
 use futures_util::FutureExt as _;
 
@@ -204,7 +204,7 @@ impl Sender<'_> {
         let isolates = self.publisher.isolates_refusals();
         let mut called = calls.together(self.publish(event, first_panic)).await;
         if matches!(called.result, Err(PublishError::Refused(_))) && !called.was_alone && !isolates {
-            called = calls.alone(self.publish(event, first_panic)).erased().await;
+            called = erased(calls.alone(self.publish(event, first_panic))).await;
         }
 
         match called.result {

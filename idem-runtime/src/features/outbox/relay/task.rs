@@ -16,7 +16,7 @@ use crate::features::outbox::relay::any_publisher::AnyPublisher;
 use crate::features::outbox::relay::run::Run;
 use crate::features::outbox::relay::settings::Settings;
 use crate::features::outbox::table::Outbox;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, timeout};
 
 /// Relays until `stop` completes, and for the grace period after that.
@@ -37,7 +37,7 @@ pub(super) fn run<'r, DB: Backend>(
             if settings.notifications
                 && let Some(listen) = DB::NOTIFICATIONS.map(|notifications| notifications.listen)
             {
-                join(outbox.notify_others().erased(), listen(pool, &notified, DEADLINE))
+                join(erased(outbox.notify_others()), listen(pool, &notified, DEADLINE))
                     .await
                     .0
             } else {
@@ -66,7 +66,7 @@ pub(super) fn run<'r, DB: Backend>(
 
         // Run the relay until its loop ends, or until the shutdown's grace period is over. The background tasks in
         // `beside` never end, so `Either::Right` always means the latter.
-        match select(monitor.watch(run.erased()).erased(), select(grace, beside)).await {
+        match select(erased(monitor.watch(erased(run))), select(grace, beside)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Ok(()),
         }
@@ -83,7 +83,7 @@ pub(super) fn flush<'r, DB: Backend>(
         let pool = &outbox.pool;
         let deadline = settings.database_timeout;
         let connection = RelayConnection::new(pool, deadline);
-        let sent = Run::new(&connection, publisher, settings).flush().erased().await?;
+        let sent = erased(Run::new(&connection, publisher, settings).flush()).await?;
         drop(connection);
         match timeout(deadline, reach::check_own(pool)).await {
             Ok(Err(unfit @ Error::Unfit { .. })) => Err(unfit),

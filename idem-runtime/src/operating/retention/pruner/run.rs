@@ -12,7 +12,7 @@ use crate::operating::retention::pruner::{Pruner, hold};
 use crate::operating::retention::{recorded, search_path};
 use crate::protocol::connection::ConnectionGuard;
 use crate::registry::windows::Windows;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::nesting;
 
 impl<DB: Backend> Pruner<DB> {
@@ -58,11 +58,11 @@ impl<DB: Backend> Pruner<DB> {
 
         // Prune the attempt counts before the claims, because a message's claim is what shows that its count is
         // obsolete.
-        let attempts = attempts::prune::prune(run, pruned).erased().await;
+        let attempts = erased(attempts::prune::prune(run, pruned)).await;
 
         // Mark the external calls of processed messages as applied, while their claims still show that. `ledger` is
         // `None` if there is no table of effects.
-        let ledger = effects::prune::mark_applied(run).erased().await;
+        let ledger = erased(effects::prune::mark_applied(run)).await;
         let ledger = ledger.map_err(PruneError::Database)?;
 
         // Delete the claims. Then maintain the index, and drop the expired daily partitions.
@@ -72,24 +72,22 @@ impl<DB: Backend> Pruner<DB> {
         let letters = if pruned.is_busy {
             Ok(())
         } else {
-            dead_letters::prune::prune(run, pruned).erased().await
+            erased(dead_letters::prune::prune(run, pruned)).await
         };
         if let Some(ledger) = ledger
             && !pruned.is_busy
         {
-            effects::prune::prune(run, ledger, &self.archive, pruned)
-                .erased()
-                .await?;
+            erased(effects::prune::prune(run, ledger, &self.archive, pruned)).await?;
         }
         // Return the errors from creating partitions and from pruning attempts and dead letters only now, so that they
         // do not keep the claims from being pruned.
         created.and(attempts.and(letters).map_err(PruneError::Database))?;
         if !pruned.is_busy && !self.is_beside_workers {
-            let records = history::prune::prune(run, self.history_window, pruned).erased().await;
+            let records = erased(history::prune::prune(run, self.history_window, pruned)).await;
             records.map_err(PruneError::Database)?;
-            let jobs = dead_letters::jobs::prune(run, pruned).erased().await;
+            let jobs = erased(dead_letters::jobs::prune(run, pruned)).await;
             jobs.map_err(PruneError::Database)?;
-            let messages = finished::prune::prune(run, pruned).erased().await;
+            let messages = erased(finished::prune::prune(run, pruned)).await;
             messages.map_err(PruneError::Database)?;
         }
 
@@ -131,16 +129,16 @@ impl<DB: Backend> Pruner<DB> {
         {
             return Err(PruneError::Database(search_path::unfit(finding)));
         }
-        let windows = recorded::windows(guard, &self.windows).erased().await;
+        let windows = erased(recorded::windows(guard, &self.windows)).await;
         let windows = windows.map_err(PruneError::Database)?;
         #[cfg(feature = "declarations")]
         let windows = if self.is_beside_workers {
-            let windows = recorded::without_workers(guard, windows).erased().await;
+            let windows = erased(recorded::without_workers(guard, windows)).await;
             windows.map_err(PruneError::Database)?
         } else {
             windows
         };
-        let windows = hold::windows(guard, &windows).erased().await;
+        let windows = erased(hold::windows(guard, &windows)).await;
         windows.map_err(PruneError::Database)
     }
 

@@ -12,7 +12,7 @@ use crate::features::pruning::PruneError;
 use crate::operating::retention::pruner::Pruner;
 use crate::operating::retention::telemetry;
 use crate::protocol::autonomous;
-use crate::util::erased::Erase as _;
+use crate::util::erased::erased;
 use crate::util::sqlx_internals::sleep;
 use idem_duration::write;
 
@@ -68,7 +68,7 @@ impl<DB: Backend> Pruner<DB> {
     /// The future does not borrow the pruner, so `tokio::spawn(Pruner::new(&pool).run())` works.
     pub fn run(&self) -> impl Future<Output = PruneError> + Send + use<DB> {
         let pruner = self.clone();
-        async move { pruner.run_in_a_loop().erased().await }
+        async move { erased(pruner.run_in_a_loop()).await }
     }
 
     async fn run_in_a_loop(&self) -> PruneError {
@@ -108,7 +108,7 @@ impl<DB: Backend> Pruner<DB> {
     /// Makes one run under the supervisor's timeout. The outer error means that the database stayed silent for too
     /// long, and the inner result is the run's own.
     async fn try_run(&self, pruned: &mut Pruned) -> Result<Result<(), PruneError>, Silence> {
-        let result = self.supervisor.bounded(self.pause, self.prune(pruned).erased()).await?;
+        let result = self.supervisor.bounded(self.pause, erased(self.prune(pruned))).await?;
         if result.is_ok() && !pruned.is_busy {
             self.supervisor.completed();
         }
