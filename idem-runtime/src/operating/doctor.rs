@@ -126,13 +126,8 @@ impl<DB: Backend, P> Relay<DB, P> {
     pub async fn doctor(&self) -> Result<Report, Error> {
         let windows = Windows::of_handlers();
         let findings = outbox::checks::age(self.age_limit(), &windows).into_iter().collect();
-        erased(report(
-            &self.outbox.pool,
-            &windows,
-            Some(Purpose::outbox(true)),
-            findings,
-        ))
-        .await
+        let purpose = Some(Purpose::outbox(true));
+        erased(report(&self.outbox.pool, &windows, purpose, findings)).await
     }
 }
 

@@ -242,7 +242,7 @@ fn claim<'a, 'l: 'a, DB: Backend>(
 
         // Register the callback with which the source's cache remembers the message once it is committed.
         steps.armed.on_commit(on_commit);
-        let decision = erased(steps.claim(request)).await;
+        let decision = steps.claim(request).await;
         Ok((held, cleanup, level, decision))
     })
 }

@@ -101,9 +101,8 @@ impl Abandoned {
 /// Asks the server, on a new connection, how many of this user's statements have run for at least this long.
 async fn count_stuck<DB: Backend>(pool: &Pool<DB>, age: Duration) -> Option<usize> {
     let query = DB::count_stuck_sessions(age)?;
-    let mut conn = erased(DB::Connection::connect_with(&pool.connect_options()))
-        .await
-        .ok()?;
+    let options = pool.connect_options();
+    let mut conn = erased(DB::Connection::connect_with(&options)).await.ok()?;
     let result = DB::query(&mut conn, query).await;
     erased(conn.close()).await.ok();
     let count = result.ok()?.rows.first()?.number(0).ok()?;

@@ -172,11 +172,8 @@ impl<DB: Backend> Outbox<DB> {
     /// until the pool is closed. Spawn it in a process that has no [`Relay`](crate::outbox::Relay), which does the same.
     /// Without it, and on other databases, they find those events when they next poll.
     pub async fn announce(&self) {
-        self.pool
-            .close_event()
-            .do_until(erased(self.notify_others()))
-            .await
-            .ok();
+        let notifying = erased(self.notify_others());
+        self.pool.close_event().do_until(notifying).await.ok();
     }
 
     /// Notifies the relays of other processes each time this process commits events, if the database has notifications.
