@@ -59,7 +59,7 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, feature: Feature, order: &Ord
         Feature::Job => enqueue::<DB>(&mut tx, order).await?,
         Feature::ManyJobs => ensure!(DB::insert_jobs(&mut tx, &Order::thousand()).await? == 1000),
         Feature::Version => {
-            ensure!(DB::advance(&mut tx, &order.account.to_string(), order.version()).await? > 0);
+            ensure!(DB::raise_version(&mut tx, &order.account.to_string(), order.version()).await? > 0);
             DB::credit(&mut tx, order.account).await?;
         }
         _ => {

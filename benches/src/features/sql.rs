@@ -21,7 +21,7 @@ pub(super) trait Sql: idem::Backend {
     fn fetch_text(conn: &mut Self::Connection, sql: &str, key: &str) -> impl Future<Output = Result<String>> + Send;
 
     /// Raises a key's version, and returns how many rows that has changed.
-    fn advance(conn: &mut Self::Connection, key: &str, version: i64) -> impl Future<Output = Result<u64>> + Send;
+    fn raise_version(conn: &mut Self::Connection, key: &str, version: i64) -> impl Future<Output = Result<u64>> + Send;
 
     /// The handler's own work.
     fn credit(conn: &mut Self::Connection, account: i32) -> impl Future<Output = Result<i32>> + Send;
@@ -68,7 +68,7 @@ macro_rules! calls {
             query.bind(key).fetch_one(conn).await
         }
 
-        async fn advance(conn: &mut Self::Connection, key: &str, version: i64) -> Result<u64> {
+        async fn raise_version(conn: &mut Self::Connection, key: &str, version: i64) -> Result<u64> {
             let query = sqlx::query($advance).bind(key).bind(version);
             Ok(query.execute(conn).await?.rows_affected())
         }
