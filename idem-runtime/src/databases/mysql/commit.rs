@@ -85,7 +85,7 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
 /// the result.
 async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> Result<QueryResult, CommitFailure> {
     let statements = tx_state.events.clone().unwrap_or_default().wrap(|_| text);
-    let mut result = data::query(conn, &statements).await;
+    let mut result = data::query(conn, statements).await;
     let is_at_events = tx_state.events.is_some() && result.done.len() == 1;
     let is_refusal = |error: &mut sqlx::Error| is_at_events && error.as_database_error().is_some();
     let Some(error) = result.error.take_if(is_refusal) else {

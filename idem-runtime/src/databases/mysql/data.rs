@@ -3,6 +3,7 @@
 //! A prepared statement of MySQL keeps the database in which it was prepared, although a pool's hook may choose another for each
 //! use. So the statements that name a table stay plain text.
 
+use std::borrow::Borrow;
 use std::sync::LazyLock;
 
 use sqlx::{MySql, MySqlConnection};
@@ -25,9 +26,9 @@ static STAGE: LazyLock<String> = LazyLock::new(|| {
 
 /// Like [`query::query`], for statements that may contain users' data. That data is first sent as parameters into user
 /// variables, so that it never appears in the SQL text.
-pub(super) async fn query(conn: &mut MySqlConnection, statements: &Statement) -> QueryResult {
-    if !statements.has_data() {
-        return query::query(conn, pack(statements).text).await;
+pub(super) async fn query(conn: &mut MySqlConnection, statements: impl Borrow<Statement> + Send) -> QueryResult {
+    if !statements.borrow().has_data() {
+        return query::query(conn, pack(statements.borrow()).text).await;
     }
     let nonce = next_nonce();
     let statements = match erased(stage(conn, statements, nonce)).await {
@@ -58,8 +59,14 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: &Statement) ->
 /// Storing returns no result, so the caller must check a nonce before sending the returned statements. The caller must
 /// also check that the transaction is open only after this call, because a cluster may drop an error while the storing
 /// statement is prepared.
-pub(super) async fn stage(conn: &mut MySqlConnection, statements: &Statement, nonce: u64) -> sqlx::Result<String> {
-    let packed = pack(statements);
+pub(super) async fn stage(
+    conn: &mut MySqlConnection,
+    statements: impl Borrow<Statement>,
+    nonce: u64,
+) -> sqlx::Result<String> {
+    let packed = pack(statements.borrow());
+    // Free the data, which may be large.
+    drop(statements);
 
     // Leave this statement prepared, as sqlx does by default, because closing it would delay the next statement.
     let mut query = sqlx::query(STAGE.as_str()).bind(nonce);

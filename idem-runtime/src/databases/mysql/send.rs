@@ -79,13 +79,13 @@ async fn repeat(conn: &mut MySqlConnection, packet: &Statement, modes: &[Mode]) 
         && answer.has_failed_with(TRANSACTION_IN_PROGRESS)
         && answer.done.is_empty()
     {
-        answer = data::query(conn, &after_rollback()).await;
+        answer = data::query(conn, after_rollback()).await;
     }
     for _ in 0..MOST_REPEATS {
         if !answer.has_failed_with(RECORD_CHANGED) || !matches!(modes, [Mode::Own | Mode::Poll]) {
             break;
         }
-        answer = data::query(conn, &after_rollback()).await;
+        answer = data::query(conn, after_rollback()).await;
     }
     answer
 }

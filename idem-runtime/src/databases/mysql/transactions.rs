@@ -292,7 +292,7 @@ impl Transactions for MySql {
         let nonce = next_nonce();
 
         // Send the users' data ahead as parameters, so that it never appears in the statement's text.
-        let statement = stage(conn, &statement, nonce).await?;
+        let statement = stage(conn, statement, nonce).await?;
 
         let select = format!(
             "SELECT CAST({nonce} AS UNSIGNED), CAST({MAY_WRITE} AS UNSIGNED), CAST(@@autocommit AS UNSIGNED); {CHECK}"

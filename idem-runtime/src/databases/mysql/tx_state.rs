@@ -369,7 +369,7 @@ impl TxState {
             self.events = Some(insert);
             return Ok(());
         }
-        let insert = stage(conn, &insert, next_nonce()).await?;
+        let insert = stage(conn, insert, next_nonce()).await?;
         self.prove(conn).await?;
         MySql::run(
             conn,
