@@ -4,11 +4,14 @@
 use std::time::Duration;
 
 use crate::backend::Backend;
+use crate::backend::inbox::indexed;
 use crate::error::Error;
 use crate::features::background::poll::{self, Question, exists};
 use crate::features::inbox::entry::State;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::statements::{numbers, read, run, run_by_index};
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
 
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
@@ -22,6 +25,7 @@ impl<DB: Backend> Queue<DB> {
     /// Lists the handlers that have *copies*: messages that wait in the inbox for that handler alone. Each name costs one
     /// index lookup.
     pub async fn handlers_with_copies(&self) -> Result<Vec<String>, Error> {
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let mut handlers: Vec<String> = Vec::new();
         loop {
             let select = format!(
@@ -30,8 +34,8 @@ impl<DB: Backend> Queue<DB> {
                 DB::SYNTAX.literal(self.name()),
                 DB::SYNTAX.literal(handlers.last().map_or("", String::as_str))
             );
-            let rows = run_by_index(&self.pool, &[select]).await?.rows;
-            match read(&rows, |row| row.text(0))?.pop() {
+            let found = autonomous::send_or(&mut guard, indexed::<DB>(&select), Error::at_inbox).await?;
+            match read(&found.rows, |row| row.text(0))?.pop() {
                 Some(handler) => handlers.push(handler),
                 None => return Ok(handlers),
             }
