@@ -39,9 +39,6 @@ pub struct Syntax {
     /// What precedes the statements of the [idle loops' poll](crate::features::background::poll), so that the planner uses
     /// the indexes.
     pub(crate) before_poll: &'static str,
-    /// What joins queries that have the same columns. Where statements are prepared, it makes them a single one.
-    #[cfg(feature = "effects")]
-    pub(crate) union: &'static str,
     /// Begins a transaction that only reads.
     #[cfg(feature = "effects")]
     pub(crate) begin_reading: &'static str,

@@ -8,6 +8,7 @@
 
 mod bank;
 mod locked_ledger;
+mod own_columns;
 
 macro_rules! suite {
     ($($name:ident $database:ident $wire:expr $(, $more:ident)*;)*) => {$(

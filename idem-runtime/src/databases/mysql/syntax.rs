@@ -28,8 +28,6 @@ impl Query for MySql {
         returning: |columns, table, row| format!("; SELECT {columns} FROM {table} WHERE {row} AND ROW_COUNT() > 0"),
         before_poll: "",
         #[cfg(feature = "effects")]
-        union: "; ",
-        #[cfg(feature = "effects")]
         begin_reading: "START TRANSACTION READ ONLY",
         #[cfg(feature = "effects")]
         by_key: crate::backend::syntax::ByKey::PLAIN,

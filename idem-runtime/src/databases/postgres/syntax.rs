@@ -31,8 +31,6 @@ impl Query for Postgres {
         // then compile the scans that it cannot avoid.
         before_poll: "SET LOCAL enable_seqscan=off; SET LOCAL jit=off; ",
         #[cfg(feature = "effects")]
-        union: " UNION ALL ",
-        #[cfg(feature = "effects")]
         begin_reading: "BEGIN READ ONLY",
         #[cfg(feature = "effects")]
         by_key: crate::backend::syntax::ByKey {

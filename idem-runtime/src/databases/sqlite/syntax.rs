@@ -28,8 +28,6 @@ impl Query for Sqlite {
         returning: |columns, _, _| format!("RETURNING {columns}"),
         before_poll: "",
         #[cfg(feature = "effects")]
-        union: "; ",
-        #[cfg(feature = "effects")]
         begin_reading: "BEGIN",
         #[cfg(feature = "effects")]
         by_key: crate::backend::syntax::ByKey::PLAIN,

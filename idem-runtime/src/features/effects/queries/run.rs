@@ -108,7 +108,15 @@ impl Statements {
         let second = next_nonce();
         let mut values = Values::default();
         let queries = self.reads(&mut values, [first, second], matches!(change, Change::None));
-        let mut read = values.statement(queries.join(sql.union));
+        let guard = slot.outside_transaction().await?;
+
+        // Only a single statement can be prepared. Separate ones also accept columns of other types.
+        let is_fixed = matches!(change, Change::First(change) | Change::Later(change) if change.is_fixed);
+        let is_prepared = is_fixed && guard.may_prepare();
+        let read = Statement {
+            is_fixed,
+            ..values.statement(queries.join(if is_prepared { " UNION ALL " } else { "; " }))
+        };
         let script = match change {
             Change::None => {
                 // Only ask whether the ledger can be used.
@@ -120,12 +128,8 @@ impl Statements {
                 Script::read(Statement::join(claims.into_iter().chain([has_ledger.into()])))
             }
             Change::Look => Script::read(read),
-            Change::First(change) | Change::Later(change) => {
-                read.is_fixed = change.is_fixed;
-                Script::committed(change).then(Script::read(read))
-            }
+            Change::First(change) | Change::Later(change) => Script::committed(change).then(Script::read(read)),
         };
-        let guard = slot.outside_transaction().await?;
         let result = failpoints::spared(autonomous::send(guard, script)).await?;
 
         // Sort the rows by the query that they answer.
