@@ -148,7 +148,7 @@ pub enum Action {
     /// A namespace became the owner of handlers or of the outbox. The record's `consumer` is that namespace.
     Adopt,
     /// A handler first failed on a message whose letter was marked for replay later. A replay deletes the letter, so this record
-    /// keeps the time. It is no operator's change, and [`history`](crate::operator::Actions::history) leaves it out.
+    /// keeps the time. It is no operator's change, and `Actions::history` leaves it out.
     Fail,
     /// A claim was removed, and its finished message was queued for that handler again.
     Rerun,
