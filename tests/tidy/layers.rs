@@ -13,7 +13,8 @@ use crate::source::{assert_none, root, tree};
 #[rustfmt::skip]
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
-        "util/erased util/decode message util/sqlx_internals util/codes util/copies util/queue_name util/rate util/tls util/warn",
+        "util/erased",
+        "util/decode message util/sqlx_internals util/codes util/copies util/queue_name util/rate util/tls util/warn",
         "util/backoff util/finding registry",
         "backend",
         "error",
