@@ -39,6 +39,8 @@ pub(crate) struct PoolState {
     pub(crate) quotas: Mutex<BTreeMap<(Purpose, u32), Weak<QuotaState>>>,
     /// The values that other modules and crates keep for this pool, one of each type.
     shared: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
+    /// The connection options with which a service has made sure that no pooler loses the pool's prepared statements.
+    pub(crate) checked_options: Mutex<Option<Arc<dyn Any + Send + Sync>>>,
     /// How often the connection options have changed. New ones may lead to another server, so the fields below are
     /// reset then.
     generation: AtomicU64,
@@ -54,8 +56,6 @@ pub(crate) struct PoolState {
     pub(crate) has_last_notification_failed: AtomicBool,
     /// Whether workers may use SQL's PREPARE. `None` until the first one has asked.
     pub(crate) may_prepare: Mutex<Option<bool>>,
-    /// Whether a service has made sure that no pooler loses the pool's prepared statements.
-    pub(crate) is_checked_for_poolers: AtomicBool,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
     pub(crate) known_stores: Mutex<BTreeSet<(String, Option<Tenant>)>>,
 }
@@ -150,7 +150,6 @@ impl PoolState {
         #[cfg(feature = "outbox")]
         self.has_last_notification_failed.store(false, Relaxed);
         *self.may_prepare.lock() = None;
-        self.is_checked_for_poolers.store(false, Relaxed);
         self.known_stores.lock().clear();
     }
 }

@@ -56,6 +56,34 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
 
 #[super::only_on(postgres)]
 #[tokio::test]
+async fn p19_the_check_for_poolers_outlasts_a_new_password_but_not_a_new_address() {
+    let world = World::new().await;
+    let url = &world.fixture.url;
+    let checked = Proxy::start(Wire::Postgres, url, Duration::ZERO).await;
+    let unchecked = Proxy::start(Wire::Postgres, url, Duration::ZERO).await;
+    let options = world.fixture.options(1).test_before_acquire(false);
+    let pool = options.connect(&checked.url(url)).await.unwrap();
+    Queue::trust_pool(&pool);
+    let queue = Queue::new(&pool, "billing").without_notifications();
+    let put = async || {
+        let row = NewRow::message("billing", "m", Event::new("paid", &1)).unwrap();
+        queue.put(&[row]).await.unwrap();
+        until("the pool's ping", async || pool.num_idle() == 1).await;
+    };
+    for (proxy, expected) in [(&checked, 1), (&unchecked, 4)] {
+        // New options stand for a new password, which the test's server does not ask for.
+        pool.set_connect_options(proxy.url(url).parse().unwrap());
+        pool.acquire().await.unwrap().close().await.unwrap();
+        put().await;
+        let _ = proxy.take();
+        put().await;
+        let (put_and_ping, packets) = proxy.take();
+        assert_eq!(put_and_ping - 1, expected, "{packets:?}");
+    }
+}
+
+#[super::only_on(postgres)]
+#[tokio::test]
 async fn storing_a_message_waits_while_the_table_is_locked() {
     let world = World::with_connections(2).await;
     let queue = Queue::new(&world.pool, "billing");

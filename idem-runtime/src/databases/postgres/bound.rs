@@ -1,8 +1,9 @@
 //! Runs a single [statement](crate::backend::statement) with its values as its own parameters.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
+use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Either, Executor as _, PgConnection, PgPool};
 
 use crate::backend::pool::PoolState;
@@ -45,9 +46,22 @@ pub(super) async fn insert_if_open(conn: &mut PgConnection, insert: Statement) -
 /// Whether a write may be prepared, and run outside a transaction. A pooler that loses prepared statements could send its
 /// Parse and its Bind to different sessions.
 pub(super) fn may_prepare(conn: &PgConnection, pool: &PgPool) -> bool {
-    let state = PoolState::for_pool(pool);
-    let is_safe = || state.is_checked_for_poolers.load(Relaxed) && !KeptSession::new(Some(pool)).is_abandoned();
-    keeps_statements(conn) || is_safe()
+    keeps_statements(conn) || (is_checked_for_poolers(pool) && !KeptSession::new(Some(pool)).is_abandoned())
+}
+
+/// Whether the pool still leads to where a service has checked for poolers. A pooler can have its own mode for each user and
+/// database, but not for a password.
+fn is_checked_for_poolers(pool: &PgPool) -> bool {
+    let checked = PoolState::for_pool(pool).checked_options.lock().clone();
+    let Some(Ok(checked)) = checked.map(Arc::downcast::<PgConnectOptions>) else {
+        return false;
+    };
+    let current = pool.connect_options();
+    current.get_host() == checked.get_host()
+        && current.get_port() == checked.get_port()
+        && current.get_socket() == checked.get_socket()
+        && current.get_username() == checked.get_username()
+        && current.get_database() == checked.get_database()
 }
 
 /// Runs and commits a write that has a [guard](Value::Guard).
