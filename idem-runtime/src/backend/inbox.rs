@@ -59,25 +59,31 @@ pub(crate) fn indexed<DB: InboxQueries>(select: &str) -> Script {
     Script::committed([DB::INBOX.by_index, select].concat())
 }
 
-/// Lists the distinct values of `queue`, or those of `handler` under a condition that names one queue. Each value costs
-/// one index lookup, whereas DISTINCT would read all rows.
+/// Lists the distinct values of `queue`, or those of `handler` under a condition that names one queue.
 pub(crate) async fn names<DB: InboxQueries>(
     conn: &mut DB::Connection,
     column: &str,
     condition: &str,
 ) -> sqlx::Result<Vec<String>> {
-    let mut names = Vec::new();
-    let mut bound = ">= ''".to_owned();
+    let mut names: Vec<String> = Vec::new();
     loop {
-        let select = format!(
-            "SELECT {column} FROM idem_inbox {} WHERE {condition} AND {column} {bound} ORDER BY {column} LIMIT 1",
-            DB::INBOX.due_index
-        );
-        let Some(row) = DB::query(conn, indexed::<DB>(&select)).await?.rows.pop() else {
-            return Ok(names);
-        };
-        let name = row.text(0)?;
-        bound = format!("> {}", DB::SYNTAX.literal(&name));
-        names.push(name);
+        let select = next_name::<DB>(column, condition, names.last().map(String::as_str));
+        match DB::query(conn, select).await?.rows.pop() {
+            Some(row) => names.push(row.text(0)?),
+            None => return Ok(names),
+        }
     }
+}
+
+/// Returns the query for the first of those [`names`], or for the one after `previous`. It costs one index lookup, whereas
+/// DISTINCT would read all rows.
+pub(crate) fn next_name<DB: InboxQueries>(column: &str, condition: &str, previous: Option<&str>) -> Script {
+    let bound = match previous {
+        Some(name) => format!("> {}", DB::SYNTAX.literal(name)),
+        None => ">= ''".to_owned(),
+    };
+    indexed::<DB>(&format!(
+        "SELECT {column} FROM idem_inbox {} WHERE {condition} AND {column} {bound} ORDER BY {column} LIMIT 1",
+        DB::INBOX.due_index
+    ))
 }

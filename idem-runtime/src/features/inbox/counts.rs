@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::backend::Backend;
-use crate::backend::inbox::indexed;
+use crate::backend::inbox::next_name;
 use crate::error::Error;
 use crate::features::background::poll::{self, Question, exists};
 use crate::features::inbox::entry::State;
@@ -26,15 +26,13 @@ impl<DB: Backend> Queue<DB> {
     /// index lookup.
     pub async fn handlers_with_copies(&self) -> Result<Vec<String>, Error> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let of_queue = format!("queue = {}", DB::SYNTAX.literal(self.name()));
         let mut handlers: Vec<String> = Vec::new();
         loop {
-            let select = format!(
-                "SELECT handler FROM idem_inbox {} WHERE queue = {} AND handler > {} ORDER BY handler LIMIT 1",
-                DB::INBOX.due_index,
-                DB::SYNTAX.literal(self.name()),
-                DB::SYNTAX.literal(handlers.last().map_or("", String::as_str))
-            );
-            let found = autonomous::send_or(&mut guard, indexed::<DB>(&select), Error::at_inbox).await?;
+            // The rows for all handlers have the empty name.
+            let previous = handlers.last().map_or("", String::as_str);
+            let select = next_name::<DB>("handler", &of_queue, Some(previous));
+            let found = autonomous::send_or(&mut guard, select, Error::at_inbox).await?;
             match read(&found.rows, |row| row.text(0))?.pop() {
                 Some(handler) => handlers.push(handler),
                 None => return Ok(handlers),
