@@ -5,6 +5,7 @@
 //! A later version inherits them, so the evidence outlasts the rows that it came from.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::features::health::thresholds::DEPLOY;
 use crate::features::replicas::report::{Consumer, Presence, Process, Route};
@@ -163,7 +164,7 @@ fn evidence(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
     let mut foreign = BTreeSet::new();
     for other in all.iter().filter(|other| other.sample.service == own.sample.service) {
         let theirs = other.routes.difference(&own.routes);
-        if own.has_run_beside(other) {
+        if own.has_run_beside(other) || own.has_outlasted(other) {
             foreign.extend(theirs.cloned());
         } else {
             foreign.extend(theirs.filter(|route| is_stored(route)).cloned());
@@ -180,6 +181,8 @@ fn inheritance(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
         let is_earlier = other.workers.iter().any(|worker| Some(worker.started) < last_start);
         other.sample.service == own.sample.service
             && is_earlier
+            // After a long canary, the old version counts the added routes as foreign, although they are its program's.
+            && !other.is_absorbed(all)
             && !own.differs(other)
             && own.likeness(other) > Likeness::None
     };
@@ -196,6 +199,45 @@ impl Version<'_> {
         };
         let overlaps_any = |own: &&Process| other.workers.iter().any(|theirs| overlaps(own, theirs));
         self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(overlaps_any)
+    }
+
+    /// Whether the other version has left while this one simply went on, although the two share no handler, and their routes had
+    /// both been around for longer than a deploy. That is a program that only runs now and then, or one that is stopped.
+    fn has_outlasted(&self, other: &Self) -> bool {
+        let gone_for = other.silence();
+        if gone_for < DEPLOY || share_a_handler(self.sample, other.sample) {
+            return false;
+        }
+
+        // A worker that started when the other left may have taken its place, as in a rollback. If the rows of that time have been
+        // removed, go by the age of the routes.
+        let has_rows_of_that_time = self.workers.iter().any(|own| own.uptime + DEPLOY >= gone_for);
+        let their_age = other.workers.iter().map(|theirs| theirs.age_of_routes()).max();
+        let was_there = |own: &&Process| {
+            let own_age = if has_rows_of_that_time {
+                own.uptime
+            } else {
+                own.age_of_routes()
+            };
+            own.silence < gone_for && own_age.min(their_age.unwrap_or_default()) >= gone_for + DEPLOY
+        };
+        self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(was_there)
+    }
+
+    /// Whether it has been gone for the time of a deploy, and a version with all of its routes and more has gone on.
+    fn is_absorbed(&self, all: &[Self]) -> bool {
+        let absorbs = |other: &Self| {
+            other.sample.service == self.sample.service
+                && self.routes.is_subset(&other.routes)
+                && self.silence() >= other.silence() + DEPLOY
+        };
+        all.iter().any(absorbs)
+    }
+
+    /// How long ago the last of its workers has reported.
+    fn silence(&self) -> Duration {
+        let silences = self.workers.iter().map(|worker| worker.silence);
+        silences.min().unwrap_or_default()
     }
 
     fn differs(&self, other: &Self) -> bool {

@@ -114,6 +114,37 @@ fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_b
 
 #[test]
 #[rustfmt::skip]
+fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_handler() {
+    let old = |process| restarted(process, 90_000);
+    let gone = |uptime, silence| old(worker("b:paid", Stopped, uptime, silence));
+    let own = |uptime| old(worker("a:paid", Running, uptime, 0));
+    let cases: [(&str, Vec<Process>, &[i64]); 6] = [
+        ("a job that runs for two minutes each hour", vec![own(50_000), gone(1000, 880)], &[1]),
+        ("the same after a restart", vec![own(100), gone(1000, 880), old(worker("a:paid", Stopped, 50_000, 90))], &[1]),
+        ("a stopped program, without the rows that ran beside it", vec![own(100), gone(90_000, 20_000)], &[1]),
+        ("a handler that was rewritten back then", vec![restarted(own(100), 20_100), gone(90_000, 20_000)], &[]),
+        ("a rewrite that was rolled back", vec![own(1000), gone(5000, 900)], &[]),
+        ("the same with downtime", vec![own(100), gone(5000, 2000), old(worker("a:paid", Stopped, 90_000, 4900))], &[]),
+    ];
+    for (case, all, expected) in cases {
+        let all = numbered(all);
+        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
+        assert_eq!(owed, expected, "{case}");
+    }
+}
+
+#[test]
+fn p20_a_long_canary_that_added_a_handler_does_not_keep_a_later_version_from_replacing_it() {
+    let all = numbered(vec![
+        worker("a rewritten:paid", Running, 1000, 0),
+        worker("a added:paid", Stopped, 50_000, 990),
+        worker("a", Stopped, 90_000, 48_000),
+    ]);
+    assert_eq!(creditors(&all[0], &Programs::new(&all)).len(), 0);
+}
+
+#[test]
+#[rustfmt::skip]
 fn p19_a_dismissal_spares_a_program_that_is_away_unless_only_that_can_be_meant() {
     let live = || worker("a", Running, 1000, 0);
     let away = |handlers| worker(handlers, Stopped, 5000, 30);
