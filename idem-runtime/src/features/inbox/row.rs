@@ -59,7 +59,7 @@ pub struct NewRow {
 enum Timing {
     Now,
     At(i64),
-    /// A delayed event that is due, and so joins its key's lane at once.
+    /// A delayed message that is due, and so joins its key's lane at once.
     DueTimer,
     /// A message that is stored for one handler to process later: why and how long it waits, and when it was sent.
     After(Wait, SystemTime),
@@ -108,9 +108,15 @@ impl NewRow {
         let row = event.0?.into_row(&label("id", id.to_owned())?)?;
         let not_before = row.not_before;
         let mut message = Self::marked(queue, &Outgoing::from_row(row), mark);
-        if let Some(time) = not_before {
-            message.timing = Timing::At(time);
-            message.lane = None;
+        match not_before {
+            Some(time) if message.lane.is_some() && time_of(time) <= SystemTime::now() => {
+                message.timing = Timing::DueTimer;
+            }
+            Some(time) => {
+                message.timing = Timing::At(time);
+                message.lane = None;
+            }
+            None => {}
         }
         Ok(message)
     }

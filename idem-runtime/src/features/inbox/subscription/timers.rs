@@ -1,7 +1,8 @@
 //! Puts a *timer*, a delayed message with an ordering key, into its key's order once it is due.
 //!
-//! A timer has no lane while it waits, so it blocks nothing. When a search finds it due, it is inserted again with a
-//! lane. Its new id puts it at the end of that lane, where it sleeps and is woken like any other row.
+//! A timer has no lane while it waits, so it blocks nothing. When a search finds it due, it joins its lane, where it
+//! sleeps and is woken like any other row. A lane is in the order of its ids, so the timer precedes what was sent after it. If
+//! one of those messages came before the timer was due, the timer is inserted again instead, and its new id puts it at the end.
 //!
 //! An earlier message that has failed, or whose handler is paused, has left that lane and waits as a copy. Other messages
 //! are then leased, and become copies too. A timer is postponed instead, so that the earlier message can still cancel it.
@@ -13,19 +14,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backend::Backend;
+use crate::backend::syntax::{milliseconds, one_of};
 use crate::error::Error;
 use crate::features::inbox::cancel::IS_UNTAKEN;
 use crate::features::inbox::row::{Taken, lane};
 use crate::features::inbox::search::DueRow;
-use crate::features::inbox::statements::{MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, read, run_by_index};
+use crate::features::inbox::statements::{
+    MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, numbers, read, run_by_index,
+};
 use crate::features::inbox::subscription::{Subscription, payload_unless_large};
 use crate::features::inbox::timer_gate::TimerGate;
 use crate::protocol::autonomous::Transaction;
 use crate::util::copies::{TimerWait, held_up_by};
 
-/// The columns that a timer keeps when it joins its lane.
+/// The columns that a timer keeps when it is inserted again.
 const KEPT: &str = "version, queue, handler, message_id, topic, lane, is_fresh, attempt, is_redelivered, sent_at, \
     waits_from, size, headers, payload";
+
+/// A timer that is about to join its lane.
+struct Timer {
+    id: i64,
+    lane: i64,
+    /// Its time, in milliseconds on the database's clock.
+    due_at: u128,
+    keeps_id: bool,
+}
 
 impl<DB: Backend> Subscription<DB> {
     /// Makes timers wait at this gate, until the next [`release`](Self::release).
@@ -33,47 +46,108 @@ impl<DB: Backend> Subscription<DB> {
         self.timer_gate = Some(gate);
     }
 
-    /// Moves the timers among the `due` rows to the ends of their lanes, and removes them from that list. Returns them, and
-    /// whether a lane's first row has to be woken. Without a delayed message, it sends no statement.
+    /// Puts the timers among the `due` rows into their lanes. Removes them from that list, together with the rows that they
+    /// now precede, and returns those. Also returns whether a lane's first row has to be woken. Without a delayed message, it sends no
+    /// statement.
     pub(super) async fn join_lanes(&mut self, due: &mut Vec<DueRow>) -> Result<(Vec<DueRow>, bool), Error> {
         let delayed = due.iter().filter(|row| row.is_cancellable && row.lane.is_none());
         let mut delayed = self
             .read_unleased(delayed.copied().collect(), |_| "NULL".to_owned())
             .await?;
         delayed.sort_by_key(|row| (row.sent, row.position));
-        let with_lane = |row: &Taken| Some((row.position, lane(self.queue.name(), "", row.key()?)));
-        let timers: Vec<(i64, i64)> = delayed.iter().filter_map(with_lane).collect();
+        let timer = |row: &Taken| {
+            Some(Timer {
+                id: row.position,
+                lane: lane(self.queue.name(), "", row.key()?),
+                due_at: milliseconds(row.sent),
+                keeps_id: false,
+            })
+        };
+        let mut timers: Vec<Timer> = delayed.iter().filter_map(timer).collect();
 
         let mut has_sleepers = false;
-        for timers in timers.chunks(MOST_IDS) {
-            has_sleepers |= self.insert_again(timers).await?;
+        for timers in timers.chunks_mut(MOST_IDS) {
+            self.choose_ids(timers).await?;
+            has_sleepers |= self.join(timers).await?;
         }
-        let ids: BTreeSet<i64> = timers.iter().map(|(id, _)| *id).collect();
-        Ok((due.extract_if(.., |row| ids.contains(&row.id)).collect(), has_sleepers))
+
+        let ids: BTreeSet<i64> = timers.iter().map(|timer| timer.id).collect();
+        let mut first_ids = BTreeMap::new();
+        for timer in timers.iter().filter(|timer| timer.keeps_id) {
+            first_ids.entry(timer.lane).or_insert(timer.id);
+        }
+        let is_behind_timer = |row: &DueRow| {
+            let first_id = row.lane.and_then(|lane| first_ids.get(&lane));
+            first_id.is_some_and(|id| *id < row.id)
+        };
+        let removed = due.extract_if(.., |row| ids.contains(&row.id) || is_behind_timer(row));
+        Ok((removed.collect(), has_sleepers))
     }
 
-    /// Replaces the timers with these ids by sleeping rows in these lanes, in the order in which they became due. Returns
-    /// whether one of them is first there.
-    async fn insert_again(&mut self, timers: &[(i64, i64)]) -> Result<bool, Error> {
-        let (ids, lanes): (Vec<i64>, BTreeSet<i64>) = timers.iter().copied().unzip();
-        let ids = (DB::INBOX.has_id)(&ids);
-        let case = |(id, lane): &(i64, i64)| format!("WHEN {id} THEN {lane}");
-        let cases: Vec<String> = timers.iter().map(case).collect();
-
-        // The update locks the rows, and the owner tells the next statements which ones it got.
-        let mark = (DB::INBOX.update_unlocked)(
-            &format!("owner = {}, lane = CASE id {} END", self.owner, cases.join(" ")),
-            &format!("{ids} AND {}", is_due_timer::<DB>()),
+    /// Lets each timer keep its id, unless that would put it before a row that has to run first. They are sorted by their times.
+    async fn choose_ids(&self, timers: &mut [Timer]) -> Result<(), Error> {
+        let row = |timer: &Timer| {
+            let lane = (DB::INBOX.lane)(timer.lane);
+            format!("SELECT {} AS id, {lane} AS lane, {} AS due_at", timer.id, timer.due_at)
+        };
+        let rows: Vec<String> = timers.iter().map(row).collect();
+        let select = format!(
+            "SELECT (SELECT l.id FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
+               WHERE h.lane = l.lane AND h.is_fresh > 0 AND h.id > l.id AND h.waits_from <= l.due_at \
+               ORDER BY h.lane, h.is_fresh, h.id LIMIT 1) \
+             FROM ({}) AS l",
+            rows.join(" UNION ALL ")
         );
-        let marked = self.ours(&ids);
-        let change = format!(
-            "{mark}; INSERT INTO idem_inbox ({KEPT}, state) SELECT {KEPT}, 'behind' FROM ( \
-               SELECT * FROM idem_inbox /*!50720 FORCE INDEX (PRIMARY) */ WHERE {marked} ORDER BY id LIMIT {MOST_IDS} \
-             ) AS timers ORDER BY waits_from, id; {}",
-            (DB::INBOX.delete_unlocked)(&marked)
-        );
+        let would_overtake = BTreeSet::from_iter(numbers(&run_by_index(&self.queue.pool, &[select]).await?.rows)?);
 
+        // A timer must not precede an earlier one of this batch either. A new id is higher than any other.
+        let mut last_ids = BTreeMap::new();
+        for timer in timers {
+            let last_id = last_ids.entry(timer.lane).or_insert(i64::MIN);
+            timer.keeps_id = *last_id < timer.id && !would_overtake.contains(&timer.id);
+            *last_id = if timer.keeps_id { timer.id } else { i64::MAX };
+        }
+        Ok(())
+    }
+
+    /// Turns the timers into sleeping rows of their lanes. Returns whether one of them is first there.
+    async fn join(&mut self, timers: &[Timer]) -> Result<bool, Error> {
+        let ids_of = |timers: &[&Timer]| (DB::INBOX.has_id)(&Vec::from_iter(timers.iter().map(|timer| timer.id)));
+        let update = |timers: &[&Timer], assignments: &str| {
+            let case = |timer: &&Timer| format!("WHEN {} THEN {}", timer.id, timer.lane);
+            let cases: Vec<String> = timers.iter().map(case).collect();
+            (DB::INBOX.update_unlocked)(
+                &format!("{assignments}, lane = CASE id {} END", cases.join(" ")),
+                &format!("{} AND lane IS NULL AND {}", ids_of(timers), is_due_timer::<DB>()),
+            )
+        };
+
+        let (staying, moving): (Vec<&Timer>, Vec<&Timer>) = timers.iter().partition(|timer| timer.keeps_id);
+        let mut changes = Vec::new();
+        if !staying.is_empty() {
+            changes.push(update(&staying, "state = 'behind', due_at = NULL"));
+        }
+        if !moving.is_empty() {
+            // The update locks the rows, and the owner tells the next statements which ones it got.
+            let marked = self.ours(&ids_of(&moving));
+            changes.push(update(&moving, &format!("owner = {}", self.owner)));
+            changes.push(format!(
+                "INSERT INTO idem_inbox ({KEPT}, state) SELECT {KEPT}, 'behind' FROM ( \
+                   SELECT * FROM idem_inbox /*!50720 FORCE INDEX (PRIMARY) */ WHERE {marked} ORDER BY id LIMIT {MOST_IDS} \
+                 ) AS timers ORDER BY waits_from, id"
+            ));
+            changes.push((DB::INBOX.delete_unlocked)(&marked));
+        }
+        let change = changes.join("; ");
+
+        let lanes: BTreeSet<i64> = timers.iter().map(|timer| timer.lane).collect();
+        // Also wake the timers that have let messages pass, so that these do not pass them too.
+        let passed = format!(
+            "SELECT id FROM idem_inbox /*!50720 FORCE INDEX (idem_inbox_lane) */ WHERE {} AND is_fresh = 2",
+            one_of("lane", &lanes)
+        );
         let mut statements = firsts::<DB>(&Vec::from_iter(lanes), SLEEPER);
+        statements.push(passed);
         if DB::SYNTAX.is_embedded {
             // There, each statement would commit by itself.
             let mut tx = Transaction::begin(&self.queue.pool).await?;
