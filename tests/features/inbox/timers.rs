@@ -108,6 +108,89 @@ async fn p19_timers_join_their_key_in_the_order_of_their_times_and_later_message
 }
 
 #[tokio::test]
+async fn p19_a_timer_that_is_found_late_still_runs_before_what_was_sent_after_its_time() {
+    let world = World::new().await;
+    for key in numbered("k", 10) {
+        world.send("book", [format!("{key}/0")]).await;
+        world.set_timer(&format!("{key}/1"), tomorrow()).await;
+        world.set_timer(&format!("{key}/2"), tomorrow()).await;
+        world.move_timer(&format!("{key}/1"), SystemTime::now()).await;
+        world.move_timer(&format!("{key}/2"), SystemTime::now()).await;
+        // A message of the timer's own millisecond would count as in time.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        world.send("book", [format!("{key}/3")]).await;
+    }
+    world.finish([Running::start(world.with_payments())]).await;
+    for key in numbered("k", 10) {
+        let mut applied = world.applied("").await;
+        applied.retain(|line| line.contains(&format!(" {key}/")));
+        let expected = [("book", 0), ("end", 1), ("end", 2), ("book", 3)];
+        assert_eq!(applied, expected.map(|(handler, id)| format!("{handler} {key}/{id}")));
+    }
+}
+
+#[tokio::test]
+async fn p19_a_message_whose_time_has_passed_keeps_its_place_among_those_that_are_sent_with_it() {
+    let world = World::new().await;
+    let now = || Event::new("book", &()).key("k");
+    let overdue = Event::new("end", &()).key("k").not_before(SystemTime::UNIX_EPOCH);
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    let messages = [("k/0", now()), ("k/1", overdue), ("k/2", now())];
+    world.inbox.send_all(&mut tx, messages).await.unwrap();
+    tx.commit().await.unwrap();
+    world.finish([Running::start(world.with_payments())]).await;
+    assert_eq!(world.applied("").await, ["book k/0", "end k/1", "book k/2"]);
+}
+
+#[tokio::test]
+async fn p22_a_timer_for_a_paused_handler_that_gets_every_message_holds_up_no_other_handler() {
+    let world = World::new().await;
+    let audit = || world.service(world.consumer(Waiting::new()).on("book", book).on("#", mail));
+    let running = world.start_paused(audit, "mails").await;
+    world.send("book", ["k/0"]).await;
+    world.set_timer("k/timer", SystemTime::now()).await;
+    world.send("book", ["k/1"]).await;
+    world.until_applied("book", 2).await;
+
+    world.resume("mails").await;
+    world.finish([running]).await;
+    assert_eq!(world.applied("mail").await, ["mail k/0", "mail k/timer", "mail k/1"]);
+}
+
+#[tokio::test]
+async fn p19_a_paused_handler_that_alone_gets_a_message_and_its_deadline_can_still_cancel_that() {
+    let world = World::new().await;
+    let saga = || world.short_form().on("book", book).on("pay", pay).on("end", pay);
+    let running = world.start_paused(saga, "payments").await;
+    world.send("pay", ["k/paid"]).await;
+    world.set_timer("k/timer", SystemTime::now()).await;
+    world.until_held_up("k/timer", "payments").await;
+
+    world.resume("payments").await;
+    world.finish([running]).await;
+    assert_eq!(world.applied("").await, ["pay k/paid", "cancelled k"]);
+}
+
+/// On SQLite, the open transaction would be the only writer.
+#[super::only_on(postgres, mysql)]
+#[tokio::test]
+async fn p22_changing_a_timer_that_another_transaction_has_replaced_needs_no_second_connection() {
+    let world = World::with_connections(2).await;
+    world.set_timer("k/timer", tomorrow()).await;
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    sqlx::query("SELECT 1 FROM applied").fetch_all(&mut *tx).await.unwrap();
+
+    let mut other = idem::begin(&world.pool).await.unwrap();
+    assert!(world.inbox.cancel(&mut other, "k/timer").await.unwrap());
+    other.commit().await.unwrap();
+    world.set_timer("k/timer", tomorrow()).await;
+
+    let _last_connection = world.pool.acquire().await.unwrap();
+    assert!(world.inbox.reschedule(&mut tx, "k/timer", tomorrow()).await.unwrap());
+    assert!(world.inbox.cancel(&mut tx, "k/timer").await.unwrap());
+}
+
+#[tokio::test]
 async fn p19_with_only_one_handler_the_end_of_a_retry_wakes_the_timer_behind_it() {
     let world = World::new().await;
     world.script.fail("book k/0", Fault::Later);
@@ -173,6 +256,31 @@ async fn p19_timers_that_have_let_messages_pass_take_their_place_again_once_the_
     world.finish([running]).await;
     let expected = ["book k/1", "end k/first", "end k/second", "book k/2", "book k/3"];
     assert_eq!(world.applied("").await[2..], expected);
+}
+
+#[tokio::test]
+async fn p19_a_timer_does_not_pass_one_that_has_waited_for_a_message_which_was_then_dropped() {
+    let world = World::new().await;
+    world
+        .script
+        .fail("pay", Fault::Needs("SELECT 1 FROM applied WHERE name = 'never'"));
+    world.send("pay", ["k/paid"]).await;
+    world.set_timer("k/first", SystemTime::now()).await;
+    world.set_timer("k/second", tomorrow()).await;
+    let running = Running::start(world.with_payments());
+    world.until_held_up("k/first", "payments").await;
+    running.stop().await;
+
+    // The copy is dropped long before the first timer looks at it again.
+    world.execute("DELETE FROM idem_inbox WHERE handler = 'payments'").await;
+    world
+        .execute("UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE is_fresh = 2")
+        .await;
+    world.move_timer("k/second", SystemTime::now()).await;
+    let running = Running::start(world.with_payments());
+    world.until_applied("end k/second", 1).await;
+    running.stop().await;
+    assert_eq!(world.applied("end").await, ["end k/first", "end k/second"]);
 }
 
 /// On SQLite, the open transaction would be the only writer.
