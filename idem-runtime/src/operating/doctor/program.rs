@@ -28,8 +28,9 @@ pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler
         };
         let places: Vec<String> = handlers.iter().map(place).collect();
         let remedy = if handlers.iter().all(|handler| handler.has_version) {
-            "add `allow_shared_consumer` to the attribute of each. Keep the one consumer if their keys name the same things, as \
-             with an upsert and a delete: its versions are what keeps an older message from undoing a newer one"
+            "if they write the same data, as an upsert and a delete do, add `allow_shared_consumer` to the attribute of each: the \
+             one consumer's versions are what keeps an older message from undoing a newer one. If each keeps data of its own, rename \
+             the newer handler's consumer instead, or it would skip every version that the other has applied"
         } else {
             "give each its own consumer name. Keep this name for the handler that has processed the messages so far, \
              because a renamed handler loses its claims and would apply a redelivered message again. If they are meant \

@@ -273,4 +273,5 @@ async fn p18_handlers_that_share_their_versions_are_advised_to_keep_their_consum
     let error = upsert(&test.pool, "1", 1).await.unwrap_err().to_string();
     assert!(error.contains("add `allow_shared_consumer`"), "{error}");
     assert!(!error.contains("give each its own"), "{error}");
+    assert!(error.contains("If each keeps data of its own"), "{error}");
 }
