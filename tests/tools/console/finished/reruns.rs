@@ -178,6 +178,27 @@ async fn p13_messages_with_a_business_key_are_only_rerun_on_request_and_their_du
     assert_eq!(shop.applied("").await, ["invoice inv-7 from 7/second"; 2]);
 }
 
+#[idempotent(key = "seat", consumer = "seats", retain = "forever")]
+async fn reserve(tx: &mut Tx<Db>, MessageId(id): MessageId, Json(seat): Json<String>) -> anyhow::Result<()> {
+    note(tx, format!("{seat} for {id}")).await
+}
+
+#[tokio::test]
+async fn p13_a_duplicate_is_not_rerun_in_place_of_a_message_that_was_not_kept() {
+    let shop = Shop::new().await;
+    shop.run(shop.keeping().on("paid", reserve), async || {
+        shop.finish("paid", ["bob"], "seat-7").await;
+        shop.execute("DELETE FROM idem_finished").await;
+        shop.finish("paid", ["alice"], "seat-7").await;
+        shop.now().await;
+        let rerun = shop.idem("rerun seats --since 1h --until now --yes").await;
+        shop.drain().await;
+        assert_eq!(shop.applied("").await, ["seat-7 for bob"]);
+        rerun.fails(1, &["1 claim", "not kept"]);
+    })
+    .await;
+}
+
 #[idempotent(key = "id", consumer = "totals", coalesce, retain = "forever")]
 async fn add_up(tx: &mut Tx<Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
     note(tx, format!("add {id}")).await
@@ -320,6 +341,8 @@ async fn p13_pause_rerun_settle_and_resume_calls_only_the_named_effect_again() {
             "{concerns:?}"
         );
 
+        let misspelled = shop.idem(&format!("{} --yes", settle.replace("label", "lable"))).await;
+        misspelled.fails(1, &["no calls of an effect named `lable`"]);
         let plan = shop.idem(&format!("{settle} --dry-run")).await.done();
         has(&plan, &[&calls("label")[1], "called again", "1 call would be settled"]);
         shop.idem(&format!("{settle} --yes")).await.done();

@@ -87,9 +87,33 @@ async fn selection<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> R
         let what = format!("`{handler}` is not paused on all its sources; nothing was changed");
         return Err(Failure::new(Code::No, what).remedy(format!("run `idem pause --handler {handler}` first")));
     }
+
+    // A misspelled name would look like a repair that is finished.
+    let filter = filter.effect(effect);
+    if !has_any_call(database, &filter).await? {
+        let [handler, effect] = [handler, effect].map(text::shown);
+        let what = format!("`{handler}` has no calls of an effect named `{effect}`; nothing was changed");
+        return Err(Failure::new(Code::No, what).remedy("pass the name of the effect's parameter to `--effect`"));
+    }
     let clock = TableAccess::open((), database, RIGHTS).await?;
-    let filter = filter.effect(effect).started(clock.time(since)..clock.time(until));
+    let filter = filter.started(clock.time(since)..clock.time(until));
     Ok((filter.status(Status::Stranded), Settlement::Undone))
+}
+
+/// Whether the filter matches a call in any status. By itself, it leaves out those of processed messages.
+async fn has_any_call<DB: Backend>(database: &Database<DB>, filter: &Filter) -> Result<bool, Failure> {
+    let ledger = Ledger::new(&database.pool);
+    for filter in [filter, &filter.clone().status(Status::Applied)] {
+        if !ledger
+            .list(filter, 1)
+            .await
+            .map_err(database.explain(RIGHTS))?
+            .is_empty()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> Result<Report, Failure> {
@@ -107,7 +131,9 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     if settlement == Settlement::Undone {
         for (status, reason) in NOT_YET {
             let others = ledger.list(&filter.clone().status(status), MOST).await;
-            for entry in others.map_err(database.explain(RIGHTS))? {
+            let others = others.map_err(database.explain(RIGHTS))?;
+            document.has_more |= others.len() == MOST as usize;
+            for entry in others {
                 document.skip(entry.key, reason);
             }
         }

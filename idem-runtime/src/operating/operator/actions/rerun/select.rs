@@ -55,6 +55,12 @@ impl Candidate {
             .filter(move |key| key.starts_with('|') == has_business_key)
     }
 
+    /// Whether it is known to be the message that has made its claim. One that was only skipped may be a duplicate of another
+    /// message that was not kept, unless its key is its own id.
+    fn is_proven_maker(&self) -> bool {
+        self.call.outcome == CallOutcome::Processed || self.identities().all(|key| *key == self.message.id)
+    }
+
     /// Ranks the messages that share a key. The first is the one that has made the claim: it was processed, in the period or
     /// next to it. After a crash, that message may only have been kept as a duplicate, but earlier than the others.
     fn rank(&self, rerun: &Rerun) -> impl Ord + use<> {
@@ -280,7 +286,7 @@ fn reason_to_leave_out<'l>(
 
     if is_rerun {
         Some(&mut left_out.rerun_before)
-    } else if message.bytes.is_none() {
+    } else if message.bytes.is_none() || !candidate.is_proven_maker() {
         Some(&mut left_out.not_kept)
     } else if candidate.has_business_key() && !rerun.takes_business_keys {
         Some(&mut left_out.business_keys)
