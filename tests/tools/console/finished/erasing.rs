@@ -70,6 +70,21 @@ async fn erasing_an_ordering_key_clears_only_the_effects_of_its_own_messages() {
 }
 
 #[tokio::test]
+async fn erasing_a_duplicate_leaves_the_data_of_the_message_that_was_processed() {
+    let shop = Shop::new().await;
+    shop.run(shop.keeping().on("paid", print_label), async || {
+        shop.finish("paid", ["bob"], "gift").await;
+        shop.finish("paid", ["alice"], "gift").await;
+    })
+    .await;
+
+    let erased = shop.json("erase alice --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 1 }));
+    let erased = shop.json("erase bob --yes").await;
+    assert_eq!(erased["erased"], json!({ "effect": 1, "finished message": 1 }));
+}
+
+#[tokio::test]
 async fn an_ordering_key_is_not_erased_while_it_has_a_dead_letter_or_a_timer() {
     let shop = Shop::new().await;
     shop.run(shop.service(), async || {
@@ -113,6 +128,50 @@ async fn erasing_a_message_clears_the_kept_events_that_it_has_caused() {
 
     let erased = shop.json("erase m-1 7 --yes").await;
     assert_eq!(erased["erased"]["finished message"], 4);
+    assert_eq!(shop.count(&format!("{PAYLOADS} AND message_type = 'placed'")).await, 1);
+}
+
+#[tokio::test]
+async fn erasing_a_message_clears_the_effects_of_the_events_that_it_has_caused() {
+    let shop = Shop::new().await;
+    shop.run(shop.keeping().on("paid", place).on("placed", print_label), async || {
+        shop.send("paid", ["m-1"], "Elm St").await;
+        shop.send("paid", ["m-2"], "Oak St").await;
+        until("the events", async || shop.count(PAYLOADS).await == 4).await;
+        shop.drain().await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let erased = shop.json("erase m-1 --yes").await;
+    assert_eq!(erased["erased"], json!({ "effect": 1, "finished message": 2 }));
+    let kept = "idem_effects WHERE result IS NOT NULL AND message_id = 'Oak St'";
+    assert_eq!(shop.count(kept).await, 1);
+}
+
+#[idempotent(key = "address", consumer = "addresses", retain = "forever")]
+async fn check_address(tx: &mut Tx<Db>, Json(address): Json<String>) -> anyhow::Result<()> {
+    tx.publish(Event::new("placed", &address))?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn erasing_a_message_from_a_broker_clears_the_events_that_name_its_handlers_key_as_their_cause() {
+    let shop = Shop::new().await;
+    let broker = InMemory::new();
+    let service = shop.keeping().on("paid", check_address).on("placed", book);
+    let service = service.broker(broker.clone(), Id::Producer).waive("in-memory");
+    shop.run(service, async || {
+        broker.publish_to("paid", "m-1", &[], r#""Elm St""#);
+        broker.publish_to("paid", "m-2", &[], r#""Oak St""#);
+        until("the events", async || shop.count(PAYLOADS).await == 4).await;
+        shop.drain().await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let erased = shop.json("erase m-1 --yes").await;
+    assert_eq!(erased["erased"]["finished message"], 2);
     assert_eq!(shop.count(&format!("{PAYLOADS} AND message_type = 'placed'")).await, 1);
 }
 
