@@ -42,6 +42,13 @@ impl EventId {
         Self(Uuid::now_v7())
     }
 
+    /// Whether this is a UUID of one of the two versions that events have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be(id: &str) -> bool {
+        Uuid::try_parse(id).is_ok_and(|uuid| matches!(uuid.get_version_num(), 7 | 8))
+    }
+
     /// Hashes the parts and the tenant into a UUID of version 8: <https://www.rfc-editor.org/rfc/rfc9562#section-5.8>
     fn derive(tenant: Option<&Tenant>, parts: &[&str]) -> Self {
         let digest = digest(parts.iter().copied().chain(tenant.map(Tenant::name)));

@@ -111,6 +111,23 @@ async fn p19_a_webhook_without_a_route_holds_no_key_and_waits_only_beside_a_new_
     until_letters(&world, 3).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_an_event_without_a_route_keeps_waiting_beside_a_webhook_that_has_no_name() {
+    let mut world = World::in_short_form().await;
+    let _worker = world.start(OLD);
+    world.settings.push(("SENDER", "unnamed".to_owned()));
+    let web = Web::start(&mut world, "");
+    tokio::time::sleep(LEASE).await;
+    world.let_pass(11).await;
+    tokio::time::sleep(LEASE).await;
+    web.send("1").await;
+
+    until_letters(&world, 1).await;
+    tokio::time::sleep(2 * LEASE).await;
+    assert_eq!(count(&world, "idem_inbox WHERE topic = 'event'").await, 1);
+    assert_eq!(world.letters().await.len(), 1);
+}
+
 /// This test lets the waits end by themselves.
 #[tokio::test(flavor = "multi_thread")]
 async fn p19_if_both_roles_start_at_once_every_new_job_runs_and_those_of_one_key_in_order() {
