@@ -5,8 +5,8 @@ use axum::http::Request;
 use idem::Event;
 use idem::operator::Actions;
 use idem::replicas::Replicas;
-use idem_consume::Service;
 use idem_consume::service::Harness;
+use idem_consume::{Inbox, Service};
 use idem_tests::consuming::until;
 
 use super::webhook_edges::{SECRET, app, from_stripe, status, stored, stripe, stripe_event};
@@ -54,6 +54,30 @@ async fn p18_test_events_are_left_out_in_every_process_once_their_sender_has_sen
         "eu:wanted eu:book",
     ];
     assert_eq!(stored(&world).await, expected);
+}
+
+#[tokio::test]
+async fn p18_a_live_event_does_not_silence_a_sandbox_with_its_own_inbox_or_path() {
+    let world = World::new().await;
+    declare(&world).await;
+    let sandbox = Inbox::new(&world.pool, "sandbox");
+    let unnamed = || world.inbox.webhook(stripe().unnamed());
+    let app = axum::Router::new()
+        .route("/", unnamed())
+        .route("/other-path", unnamed())
+        .route("/named", world.inbox.webhook(stripe().name("eu").unwrap()))
+        .route("/other-inbox", sandbox.webhook(stripe().name("eu").unwrap()));
+    for (path, is_live) in [
+        ("/", true),
+        ("/named", true),
+        ("/other-path", false),
+        ("/other-inbox", false),
+    ] {
+        let mut request = in_mode(path, is_live);
+        *request.uri_mut() = path.parse().unwrap();
+        assert_eq!(status(&app, request).await, 204);
+    }
+    assert_eq!(stored(&world).await.len(), 4);
 }
 
 #[tokio::test]

@@ -150,7 +150,7 @@ impl<DB: Backend> Endpoint<DB> {
         let acceptance = self.verify(&head, &upload.bytes).await?;
 
         // Drop a Stripe event of the unwanted mode, test or live. Answer with a success, so that it is not sent again.
-        if self.is_other_mode(&upload.bytes).await.map_err(unavailable)? {
+        if self.is_other_mode(&head, &upload.bytes).await.map_err(unavailable)? {
             self.traffic.count(Outcome::OtherMode);
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
@@ -224,12 +224,14 @@ impl<DB: Backend> Endpoint<DB> {
 
     /// Returns whether this is a Stripe event of the mode that is not wanted. By default, that is a test event from a sender that
     /// has sent a live one.
-    async fn is_other_mode(&self, body: &[u8]) -> Result<bool, String> {
+    async fn is_other_mode(&self, head: &Parts, body: &[u8]) -> Result<bool, String> {
         let Check::Signed(Sender::Stripe, _) = self.webhook.check else {
             return Ok(false);
         };
         let pool = self.inbox.pool();
-        let sender = self.webhook.sender_name().unwrap_or_default();
+        // A sandbox's endpoint may have the same name in another inbox, or no name and another path.
+        let path = head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        let sender = &format!("{} {}", self.inbox.name(), self.webhook.sender_name().unwrap_or(path));
         match (senders::livemode(body), self.webhook.livemode) {
             (None, _) => Ok(false),
             (Some(mode), Some(wanted)) => Ok(mode != wanted),
