@@ -82,7 +82,8 @@ impl Context {
             let call = Arc::clone(call);
             let batcher = batcher.cloned();
             let message = message.clone();
-            debezium::deliver(message.received.clone(), content.share(), move |content| {
+            let original = debezium::original_data(&message.received, reader);
+            debezium::deliver(message.received.clone(), original, content.share(), move |content| {
                 start(&call, batcher.as_ref(), &message, content)
             })
         } else {

@@ -9,7 +9,7 @@ use idem::Received;
 use idem::error::AsError as _;
 use idem::internal::decode::exact_header;
 
-use crate::message::reader::OpenEnvelope;
+use crate::message::reader::{OpenEnvelope, Reader};
 use crate::service::content::Content;
 use crate::service::handler::Delivering;
 
@@ -22,14 +22,22 @@ pub(super) fn is_position(id: &str, opened: &OpenEnvelope) -> bool {
         && id.as_bytes().ends_with(attribute("ce-id"))
 }
 
+/// Returns the data that an event had before an operator corrected its dead letter. A redelivery has that data too.
+pub(super) fn original_data(received: &Received, reader: &Reader) -> Option<Vec<u8>> {
+    let original = received.original_payload()?;
+    let opened = reader.open(original, received.headers()).ok()??;
+    Some(opened.payload(original).to_vec())
+}
+
 /// Delivers an event under its id, or under a longer one if that belongs to another event.
 pub(super) fn deliver(
     received: Received,
+    original_data: Option<Vec<u8>>,
     mut content: Content,
     start: impl Fn(&Content) -> Delivering + Send + 'static,
 ) -> Delivering {
     Box::pin(async move {
-        let hash = received.compare_content(content.payload());
+        let hash = received.compare_content(original_data.as_deref().unwrap_or(content.payload()));
         match start(&content).await {
             Err(error) if received.has_other_content(error.as_error()) => {}
             result => return result,

@@ -76,6 +76,8 @@ pub(crate) struct Inner {
     pub(crate) policy: Policy,
     /// In a replay, the dead letter's id and revision.
     pub(crate) letter: Option<(i64, i64)>,
+    /// For a dead letter that an operator has corrected, the payload with which it arrived.
+    pub(crate) original: Option<Arc<Vec<u8>>>,
     /// In a replay, returns how long after a message's first failure a consumer keeps its claim, if it declares that.
     pub(crate) claims_last: fn(&str) -> Option<Duration>,
     /// For a service's batch, what was received for each of its messages.
@@ -115,6 +117,7 @@ impl Received {
             arrived: Moment::now(),
             policy: DEFAULT.clone(),
             letter: None,
+            original: None,
             claims_last: |_| None,
             members: Vec::new(),
             records: Arc::default(),

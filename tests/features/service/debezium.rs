@@ -86,6 +86,36 @@ async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_has_claimed_th
 }
 
 #[tokio::test]
+async fn p15_a_row_that_was_replayed_with_corrected_data_is_a_duplicate_when_it_comes_again() {
+    for failing in ["row 0", "row 1"] {
+        let test = Test::new().await;
+        test.script.fail(failing, Fault::Permanent);
+        for row in 0..2 {
+            send_snapshot(&test, "/debezium/postgresql/shop", row..row + 1);
+            test.settle(routes(&test, true)).await;
+        }
+
+        let source = "/debezium/postgresql/shop";
+        let event = json!({"specversion": "1.0", "source": source, "id": ID, "type": "Row", "data": {"row": 9}});
+        let letters = DeadLetters::new(&test.pool);
+        let id = letters.list(&Filter::all(), 1).await.unwrap()[0].id;
+        letters
+            .replay_corrected(id, event.to_string().as_bytes())
+            .await
+            .unwrap();
+        test.settle(routes(&test, true)).await;
+
+        test.script.mend(failing);
+        send_snapshot(&test, source, 0..2);
+        test.settle(routes(&test, true)).await;
+        let mut expected = vec!["row 0", "row 1", "row 9"];
+        expected.retain(|row| *row != failing);
+        assert_eq!(test.sorted_effects().await, expected);
+        assert_eq!(test.letters().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
 async fn p17_a_claim_without_a_fingerprint_stays_a_duplicate_and_so_does_another_producers_id() {
     let test = Test::new().await;
     send_snapshot(&test, "/debezium/postgresql/shop", 0..1);

@@ -20,6 +20,12 @@ impl Received {
         hash
     }
 
+    /// If this is the replay of a corrected dead letter, returns the payload with which that arrived.
+    #[must_use]
+    pub fn original_payload(&self) -> Option<&[u8]> {
+        self.0.original.as_deref().map(Vec::as_slice)
+    }
+
     /// Ends that comparison, and returns whether it has caused this error: the id belongs to another message, or this one's dead letter
     /// has another key.
     #[must_use]

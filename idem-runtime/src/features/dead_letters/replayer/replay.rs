@@ -1,5 +1,6 @@
 //! Replays one dead letter, and records how the replay ended.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
@@ -225,11 +226,17 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// Builds the value that the user's replay closure receives for a dead letter. Also returns the message's ordering
     /// key, if it has one.
     fn replaying(&self, contents: Contents, revision: i64, handler: &ReplayHandler<'_, DB>) -> Peeked<DB> {
-        let Contents { letter, received, .. } = contents;
+        let Contents {
+            letter,
+            received,
+            original,
+            ..
+        } = contents;
         let received = received.attempt(letter.attempts);
         let received = received.with(|inner| {
             inner.letter = Some((letter.id, revision));
             inner.claims_last = claims_last;
+            inner.original = original.map(Arc::new);
         });
         let pool = self.pool.clone();
         let mut replaying = Replaying { letter, received, pool };
