@@ -304,6 +304,10 @@ impl Broker for Topic {
         Box::pin(inspect::examine(&self.settings))
     }
 
+    fn copies_dead_letters(&self) -> bool {
+        self.settings.dead_letters.is_some()
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "kafka",

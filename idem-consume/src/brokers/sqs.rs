@@ -206,6 +206,10 @@ impl Broker for Queue {
     }
 
     /// There is no `producer_id`, because the `MessageDeduplicationId` may be just a hash of the body.
+    fn copies_dead_letters(&self) -> bool {
+        self.topology.copies_letters
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "aws_sqs",

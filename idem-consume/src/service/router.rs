@@ -57,9 +57,9 @@ use crate::service::routes::{RouteEntry, Routes};
 /// Routes on the service are called the *short form*, and routers the *long form*. One service can use both. A router
 /// has the defaults that [`Service::on`](crate::Service::on) lists, with these exceptions:
 ///
-/// - Failed messages wait at the broker if the consumer has an order, if the inbox's table is missing and cannot be created, or if
-///   the service calls `waive("wait-in-inbox")`. To change that, call [`Consumer::wait_in_inbox`]. Under an order, they block
-///   their keys, and other keys continue only until the blocked messages fill the prefetch.
+/// - Failed messages wait at the broker if the consumer has an order or `copy_dead_letters`, if the inbox's table is missing and cannot
+///   be created, or if the service calls `waive("wait-in-inbox")`. To change that, call [`Consumer::wait_in_inbox`]. Under an order,
+///   they block their keys, and other keys continue only until the blocked messages fill the prefetch.
 /// - There, a handler without `attempts` relies on the broker's count, which a restart can reset. A message that crashes the
 ///   process is then never dead-lettered.
 /// - Startup fails if the outbox has events, unless you call `publish_to` or `relay_elsewhere`.
@@ -301,9 +301,11 @@ impl<DB: Backend, S> Router<DB, S> {
     }
 
     /// Whether the consumer can start to use the inbox during a rolling deploy. One with an order cannot, because the old
-    /// replicas would let later messages overtake those that wait there.
+    /// replicas would let later messages overtake those that wait there. Nor can one that copies its dead letters to the
+    /// broker, which is not told of a message that fails for good in the inbox.
     pub(super) fn may_gain_inbox(&self) -> bool {
-        self.consumer.waiting.is_none() && self.consumer.reader.order == Order::Any
+        let consumer = &self.consumer;
+        consumer.waiting.is_none() && consumer.reader.order == Order::Any && !consumer.broker.copies_dead_letters()
     }
 
     pub(super) fn with_inbox(mut self) -> Self {

@@ -13,6 +13,7 @@ use futures_util::StreamExt as _;
 use idem::doctor::Severity::{Error, Warning};
 use idem_consume::{Consumer, Id, Message};
 use idem_consume_tests::{Act, Kind, bill};
+use idem_tests::consuming::until;
 use sqlx::Postgres;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -132,6 +133,35 @@ async fn a_dead_letter_subject_that_the_consumer_itself_reads_is_refused() {
     let consumer = Consumer::new("billing", stream.copy_dead_letters("wide.dead"), Id::Producer);
     let ran = consumer.run(&world.pool, tokio::time::sleep(Duration::from_mins(1)), handler);
     assert!(ran.await.unwrap_err().to_string().contains("consumed again"));
+}
+
+#[idem::idempotent(key = "id", consumer = "hopeless", attempts = 2, retain = "forever")]
+async fn hopeless(#[tx] _tx: &mut sqlx::PgConnection, id: idem_consume::service::MessageId) -> anyhow::Result<()> {
+    // The delay is long enough for a service with an inbox to move the message there.
+    let error = idem::error::Marked::declined("not now");
+    Err(error.retry_after(Duration::from_secs(4)).into())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p15_a_router_copies_a_dead_letter_to_the_broker_after_a_retry() {
+    let world = World::new(Kind::Nats).await;
+    let stream = idem_consume::nats::Stream::new(&world.setup.broker, "copied", "billing");
+    let stream = stream.declare(["copied"]).copy_dead_letters("copied-dead");
+    let router = Consumer::new("copied", stream, Id::Position).on("copied", hopeless);
+    let service = idem_consume::Service::new(&world.pool, "consumers").consume(router);
+    let service = service.waive("durability").waive("shared-consumer");
+
+    let context = &nats(&world).context;
+    let copies = async || {
+        let stream = context.get_stream("copied-dead").await.ok()?;
+        Some(stream.cached_info().state.messages)
+    };
+    let story = async {
+        until("the streams", async || context.get_stream("copied").await.is_ok()).await;
+        context.publish("copied", "{}".into()).await.unwrap().await.unwrap();
+        until("the copy", async || copies().await == Some(1)).await;
+    };
+    Box::pin(service.run_until(story)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

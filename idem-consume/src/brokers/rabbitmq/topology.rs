@@ -53,7 +53,7 @@ impl Topology {
     }
 
     pub(super) fn delivery_limit(&self) -> u32 {
-        self.stated_limit.unwrap_or(10_000)
+        self.stated_limit.unwrap_or(super::DELIVERY_LIMIT)
     }
 
     /// Declares the waiting queues, whose expired messages go to the main queue. They keep the broker's default

@@ -45,6 +45,12 @@ pub struct Turns<DB: Backend> {
 
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Turns<DB> {
+    /// Whether a reader can renew its turn while its handlers run. On SQLite, they hold the only writer.
+    #[must_use]
+    pub fn are_possible() -> bool {
+        !DB::SYNTAX.is_embedded
+    }
+
     /// The rows for the queue with this name.
     #[must_use]
     pub fn new(pool: &Pool<DB>, queue: &str) -> Self {

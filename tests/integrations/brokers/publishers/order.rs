@@ -134,6 +134,23 @@ async fn p14_four_replicas_lose_no_event_to_a_low_max_deliver_when_they_begin_to
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_five_replicas_lose_no_event_to_a_low_delivery_limit_on_rabbitmq() {
+    let mut world = World::new(Kind::Rabbit).await;
+    world.setup.delivery_limit = 2;
+    idem::Outbox::new(&world.pool).migrate().await.unwrap();
+    let mut replicas = Replicas::default();
+    replicas.add(&world, 5).await;
+
+    // An event without a key lets all replicas read.
+    world.store([world.event(0)]).await;
+    flush(&world, world.setup.relay(&world.pool)).await;
+    until("five consumers", async || world.rabbit().count("").await.1 == 5).await;
+    consume(&world, 1..2).await;
+    let findings = replicas.stop().await;
+    assert!(findings.contains("[order]"), "{findings}");
+}
+
 /// The ack deadline is so long that only a returned message can come again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_a_replica_that_begins_to_take_turns_returns_its_events_at_once() {
