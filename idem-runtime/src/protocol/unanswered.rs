@@ -8,6 +8,9 @@
 //! So a pool *abandons* only as many connections as it may have open. After that, a connection keeps its place in the
 //! pool until its answer comes. It only does so while the server confirms that so many sessions are stuck, so a
 //! connection to a server that is gone is replaced as quickly as ever.
+//!
+//! A pooler whose sessions are all stuck lets the question wait, but so does one whose sessions are on a server that is gone. Only
+//! closing a connection helps in the second case, so one is closed at ever longer intervals.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,8 +39,23 @@ const INTERVAL: Duration = Duration::from_secs(1);
 struct Abandoned {
     /// When each was closed, the oldest first. Their sessions may still exist.
     closed: Mutex<Vec<Instant>>,
-    /// When the server was last asked about them. The lock lets one task ask at a time.
-    asked: futures_util::lock::Mutex<Option<Instant>>,
+    /// The lock lets one task ask at a time.
+    questions: futures_util::lock::Mutex<Questions>,
+}
+
+/// How asking the server about its stuck sessions has gone.
+#[derive(Default)]
+struct Questions {
+    /// When it was last asked, if that has freed no connection.
+    asked: Option<Instant>,
+    /// How many questions in a row have got a connection, but no answer in time.
+    unanswered: u32,
+}
+
+enum Stuck {
+    Sessions(usize),
+    /// The connection has opened, but the question has got no answer.
+    Unknown,
 }
 
 /// Closes a connection whose statement may still be running, as soon as the pool may leave another session behind.
@@ -79,32 +97,48 @@ impl Abandoned {
 
     /// Counts one more connection, once enough of the earlier ones' sessions have ended.
     async fn add<DB: Backend>(&self, pool: &Pool<DB>) {
-        let mut asked = self.asked.lock().await;
+        let mut questions = self.questions.lock().await;
         while !self.try_add(pool) {
-            if let Some(asked) = *asked {
+            if let Some(asked) = questions.asked {
                 sleep(INTERVAL.saturating_sub(asked.elapsed())).await;
             }
 
-            // The statement of each abandoned connection began before the last of them was closed. If the server cannot
-            // be asked, it is gone or full, so closing a connection does not add a session.
+            // The statement of each abandoned connection began before the last of them was closed.
             let age = self.closed.lock().last().map_or_default(Instant::elapsed);
-            let stuck = timeout(SILENCE, erased(count_stuck(pool, age))).await;
-            let stuck = stuck.ok().flatten().unwrap_or_default();
+            let stuck = erased(questions.count_stuck(pool, age)).await;
             let mut closed = self.closed.lock();
-            let ended = closed.len().saturating_sub(stuck);
+            let ended = match stuck {
+                Stuck::Sessions(sessions) => closed.len().saturating_sub(sessions),
+                Stuck::Unknown => closed.len().min(1),
+            };
             closed.drain(..ended);
-            *asked = if ended == 0 { Some(Instant::now()) } else { None };
+            questions.asked = if ended == 0 { Some(Instant::now()) } else { None };
         }
     }
 }
 
-/// Asks the server, on a new connection, how many of this user's statements have run for at least this long.
-async fn count_stuck<DB: Backend>(pool: &Pool<DB>, age: Duration) -> Option<usize> {
-    let query = DB::count_stuck_sessions(age)?;
-    let options = pool.connect_options();
-    let mut conn = erased(DB::Connection::connect_with(&options)).await.ok()?;
-    let result = DB::query(&mut conn, query).await;
-    erased(conn.close()).await.ok();
-    let count = result.ok()?.rows.first()?.number(0).ok()?;
-    count.try_into().ok()
+impl Questions {
+    /// Asks the server, on a new connection, how many of this user's statements have run for at least this long.
+    async fn count_stuck<DB: Backend>(&mut self, pool: &Pool<DB>, age: Duration) -> Stuck {
+        let Some(query) = DB::count_stuck_sessions(age) else {
+            return Stuck::Sessions(0);
+        };
+
+        // A server that takes no connection is gone or full, so closing a connection does not add a session.
+        let options = pool.connect_options();
+        let Ok(Ok(mut conn)) = timeout(SILENCE, erased(DB::Connection::connect_with(&options))).await else {
+            return Stuck::Sessions(0);
+        };
+        let patience = SILENCE.saturating_mul(2_u32.saturating_pow(self.unanswered));
+        let Ok(result) = timeout(patience, DB::query(&mut conn, query)).await else {
+            self.unanswered += 1;
+            return Stuck::Unknown;
+        };
+        timeout(SILENCE, erased(conn.close())).await.ok();
+
+        let count = result.and_then(|result| result.rows.first().ok_or(sqlx::Error::RowNotFound)?.count(0));
+        let Ok(count) = count else { return Stuck::Unknown };
+        self.unanswered = 0;
+        Stuck::Sessions(count as usize)
+    }
 }

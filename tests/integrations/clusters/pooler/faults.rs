@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use idem::Unprepared;
+use idem::inbox::Queue;
+use idem::internal::NewRow;
+use idem::{Event, Unprepared};
 use idem_tests::consuming::until;
 use idem_tests::{Broker, Proxy, Wire, cancelled_after};
 use sqlx::postgres::{PgConnection, PgPoolOptions};
@@ -36,6 +38,35 @@ async fn p5_a_cancelled_delivery_leaves_no_transaction_or_setting_in_the_pooled_
     assert!(points >= 5, "{points}");
     setup.assert_once(points + 1).await;
     setup.assert_clean().await;
+}
+
+/// The pooler replaces the session of each client that leaves, and has none left for asking how many are stuck.
+#[tokio::test]
+async fn p16_behind_a_full_pooler_a_pool_abandons_its_stuck_connections_only_one_by_one() {
+    const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE relation = 'idem_inbox'::regclass AND NOT granted";
+    let setup = Setup::with_sessions(2).await;
+    Queue::new(&setup.direct, "billing").migrate().await.unwrap();
+    let mut locker = setup.direct.acquire().await.unwrap().detach();
+    let lock = sqlx::raw_sql("BEGIN; LOCK idem_inbox");
+    lock.execute(&mut locker).await.unwrap();
+
+    let clients = setup.clients(2).await;
+    Queue::trust_pool(&clients);
+    let queue = Queue::new(&clients, "billing").without_notifications();
+    for message in 1..=4_i64 {
+        let rows = [NewRow::message("billing", "m", Event::new("paid", &1)).unwrap()];
+        let is_stuck = async || {
+            let waiting = sqlx::query_scalar::<_, i64>(WAITING).fetch_one(&setup.direct);
+            waiting.await.unwrap() == message
+        };
+        tokio::select! {
+            ended = queue.put(&rows) => panic!("{ended:?}"),
+            () = until("the lock", is_stuck) => {}
+        }
+    }
+    until("a free place", async || clients.size() < 2).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(clients.size(), 1);
 }
 
 #[tokio::test]
