@@ -12,18 +12,18 @@
 //! block its key until the new time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use crate::backend::Backend;
-use crate::backend::syntax::{milliseconds, one_of};
+use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::features::inbox::cancel::IS_UNTAKEN;
 use crate::features::inbox::row::{Taken, lane};
 use crate::features::inbox::search::DueRow;
-use crate::features::inbox::statements::{
-    MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, numbers, read, run_by_index,
-};
+use crate::features::inbox::statements::{MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, read, run_by_index};
 use crate::features::inbox::subscription::{Subscription, payload_unless_large};
 use crate::features::inbox::timer_gate::TimerGate;
+use crate::message::tombstone::time_of;
 use crate::protocol::autonomous::Transaction;
 use crate::util::copies::{TimerWait, held_up_by};
 
@@ -35,8 +35,8 @@ const KEPT: &str = "version, queue, handler, message_id, topic, lane, is_fresh, 
 struct Timer {
     id: i64,
     lane: i64,
-    /// Its time, in milliseconds on the database's clock.
-    due_at: u128,
+    /// Its time, on the database's clock.
+    due_at: SystemTime,
     keeps_id: bool,
 }
 
@@ -47,8 +47,8 @@ impl<DB: Backend> Subscription<DB> {
     }
 
     /// Puts the timers among the `due` rows into their lanes. Removes them from that list, together with the rows that they
-    /// now precede, and returns those. Also returns whether a lane's first row has to be woken. Without a delayed message, it sends no
-    /// statement.
+    /// now precede, and returns those. Also returns whether a lane's first row has to be woken. Without a delayed message, it
+    /// sends no statement.
     pub(super) async fn join_lanes(&mut self, due: &mut Vec<DueRow>) -> Result<(Vec<DueRow>, bool), Error> {
         let delayed = due.iter().filter(|row| row.is_cancellable && row.lane.is_none());
         let mut delayed = self
@@ -59,7 +59,7 @@ impl<DB: Backend> Subscription<DB> {
             Some(Timer {
                 id: row.position,
                 lane: lane(self.queue.name(), "", row.key()?),
-                due_at: milliseconds(row.sent),
+                due_at: row.sent,
                 keeps_id: false,
             })
         };
@@ -86,25 +86,30 @@ impl<DB: Backend> Subscription<DB> {
 
     /// Lets each timer keep its id, unless that would put it before a row that has to run first. They are sorted by their times.
     async fn choose_ids(&self, timers: &mut [Timer]) -> Result<(), Error> {
-        let row = |timer: &Timer| {
-            let lane = (DB::INBOX.lane)(timer.lane);
-            format!("SELECT {} AS id, {lane} AS lane, {} AS due_at", timer.id, timer.due_at)
-        };
-        let rows: Vec<String> = timers.iter().map(row).collect();
+        let mut lowest_ids = BTreeMap::new();
+        for timer in &*timers {
+            let lowest = lowest_ids.entry(timer.lane).or_insert(timer.id);
+            *lowest = timer.id.min(*lowest);
+        }
+
+        // For each lane, find the time of the oldest row that its timers would precede.
+        let row = |(lane, id): (&i64, &i64)| format!("SELECT {} AS lane, {id} AS id", (DB::INBOX.lane)(*lane));
+        let rows: Vec<String> = lowest_ids.iter().map(row).collect();
         let select = format!(
-            "SELECT (SELECT l.id FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
-               WHERE h.lane = l.lane AND h.is_fresh > 0 AND h.id > l.id AND h.waits_from <= l.due_at \
-               ORDER BY h.lane, h.is_fresh, h.id LIMIT 1) \
+            "SELECT l.lane, (SELECT min(h.waits_from) FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
+               WHERE h.lane = l.lane AND h.is_fresh > 0 AND h.id > l.id) \
              FROM ({}) AS l",
             rows.join(" UNION ALL ")
         );
-        let would_overtake = BTreeSet::from_iter(numbers(&run_by_index(&self.queue.pool, &[select]).await?.rows)?);
+        let rows = run_by_index(&self.queue.pool, &[select]).await?.rows;
+        let oldest = BTreeMap::from_iter(read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?);
 
         // A timer must not precede an earlier one of this batch either. A new id is higher than any other.
         let mut last_ids = BTreeMap::new();
         for timer in timers {
             let last_id = last_ids.entry(timer.lane).or_insert(i64::MIN);
-            timer.keeps_id = *last_id < timer.id && !would_overtake.contains(&timer.id);
+            let oldest = oldest.get(&timer.lane).copied().flatten().map(time_of);
+            timer.keeps_id = *last_id < timer.id && oldest.is_none_or(|oldest| timer.due_at < oldest);
             *last_id = if timer.keeps_id { timer.id } else { i64::MAX };
         }
         Ok(())
