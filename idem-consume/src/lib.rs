@@ -27,6 +27,8 @@ pub mod inbox;
 mod log;
 mod message;
 #[cfg(feature = "service")]
+mod overlap;
+#[cfg(feature = "service")]
 mod replicas;
 #[cfg(feature = "service")]
 pub mod service;

@@ -61,7 +61,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "kafka nats rabbitmq redis",
     ]),
     ("idem-consume", &[
-        "error log stop brokers/budget delivery/state",
+        "error log overlap stop brokers/budget delivery/state",
         "health",
         "delivery/decide delivery/history delivery/obstacle delivery/places delivery/rate delivery/result",
         "delivery/shared_rate",

@@ -13,7 +13,6 @@ use crate::brokers::TimerCheck;
 use crate::delivery::decide::{Lane, Precedence, timer_precedence};
 use crate::delivery::shared::ServiceParts;
 use crate::delivery::state::Standing;
-use crate::delivery::store::Search;
 
 impl ServiceParts {
     /// Returns `None` without an inbox, where no message waits as a copy.
@@ -50,10 +49,10 @@ impl ServiceParts {
     }
 
     async fn holds_up_timer(&self, lane: &Lane<'_>, key: &[u8], callers: &[&String]) -> Result<bool, String> {
-        // A paused handler is waited for if nobody else gets the timer or its copies, as with a saga. If it only listens in
-        // on other handlers' messages, a timer that waited would hold those up.
-        if lane.standing == Standing::Paused && callers == [lane.handler] {
-            return Ok(!self.has_shared_copy(lane, key).await?);
+        // A paused handler of the timer is waited for if it has its types to itself, as a saga does. Otherwise the timer would
+        // hold up messages whose other handlers may pass that one.
+        if lane.standing == Standing::Paused && lane.gets_message && !self.replicas.shares_a_type(lane.handler) {
+            return Ok(true);
         }
         match timer_precedence(lane) {
             Precedence::None => Ok(false),
@@ -67,20 +66,5 @@ impl ServiceParts {
                 Ok(false)
             }
         }
-    }
-
-    /// Whether a lane has a copy of a message that was also routed to another handler.
-    async fn has_shared_copy(&self, lane: &Lane<'_>, key: &[u8]) -> Result<bool, String> {
-        let mut others = self.replicas.handlers();
-        others.remove(lane.handler);
-        let search = Search {
-            key,
-            lane_of: lane.handler,
-            first: lane.first.position,
-            before: None,
-            caller: lane.handler,
-            is_in_the_way: &|copy: &Received| others.keys().any(|other| self.replicas.is_routed_to(copy, other)),
-        };
-        self.store.finds(search).await
     }
 }

@@ -7,7 +7,7 @@ use idem::doctor::Severity;
 use idem::internal::duration::write;
 
 use crate::health::finding::Finding;
-use crate::service::declarations::overlap;
+use crate::overlap::overlap;
 use crate::service::health::Monitor;
 use crate::service::routes::{RouteEntry, Routes};
 use crate::service::start::judge::Judge;

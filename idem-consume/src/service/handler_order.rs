@@ -5,7 +5,7 @@
 use idem::Backend;
 use idem::internal::HandlerOrder;
 
-use crate::service::declarations::overlap;
+use crate::overlap::overlap;
 use crate::service::routes::{RouteEntry, Routes};
 
 impl<DB: Backend> Routes<DB> {

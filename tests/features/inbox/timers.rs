@@ -144,17 +144,19 @@ async fn p19_a_message_whose_time_has_passed_keeps_its_place_among_those_that_ar
 
 #[tokio::test]
 async fn p22_a_timer_for_a_paused_handler_that_gets_every_message_holds_up_no_other_handler() {
-    let world = World::new().await;
-    let audit = || world.service(world.consumer(Waiting::new()).on("book", book).on("#", mail));
-    let running = world.start_paused(audit, "mails").await;
-    world.send("book", ["k/0"]).await;
-    world.set_timer("k/timer", SystemTime::now()).await;
-    world.send("book", ["k/1"]).await;
-    world.until_applied("book", 2).await;
+    for first in ["book", "viewed"] {
+        let world = World::new().await;
+        let audit = || world.service(world.consumer(Waiting::new()).on("book", book).on("#", mail));
+        let running = world.start_paused(audit, "mails").await;
+        world.send(first, ["k/0"]).await;
+        world.set_timer("k/timer", SystemTime::now()).await;
+        world.send("book", ["k/1"]).await;
+        world.until_applied("book k/1", 1).await;
 
-    world.resume("mails").await;
-    world.finish([running]).await;
-    assert_eq!(world.applied("mail").await, ["mail k/0", "mail k/timer", "mail k/1"]);
+        world.resume("mails").await;
+        world.finish([running]).await;
+        assert_eq!(world.applied("mail").await, ["mail k/0", "mail k/timer", "mail k/1"]);
+    }
 }
 
 #[tokio::test]

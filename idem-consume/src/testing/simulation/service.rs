@@ -239,6 +239,10 @@ impl Replicas for World {
         self.topic(message).handlers().contains(&handler)
     }
 
+    fn shares_a_type(&self, handler: &str) -> bool {
+        Topic::Paid.handlers().contains(&handler)
+    }
+
     /// Returns 1 during a deploy and 0 otherwise, because every simulated deploy brings the same other version.
     fn generation(&self) -> u64 {
         u64::from(self.state().has(Fault::Deploy))

@@ -207,7 +207,8 @@ impl WorldState {
         let own = ledger.topics[number].handlers();
         let is_awaited = |earlier: usize, other: &'static str| {
             let is_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, asked_at);
-            let passes_pause = ledger.is_pause_overtaken || own.contains(&other) && own.len() > 1;
+            let passes_pause =
+                ledger.is_pause_overtaken || own.contains(&other) && Topic::Paid.handlers().contains(&other);
             let theirs = ledger.topics[earlier].handlers();
             let depends = own.contains(&other) || own.iter().any(|handler| !theirs.contains(handler));
             depends && !(is_paused && passes_pause) && !ledger.lagging.contains(&other)
