@@ -74,14 +74,16 @@ async fn erasing_a_duplicate_leaves_the_data_of_the_message_that_was_processed()
     let shop = Shop::new().await;
     shop.run(shop.keeping().on("paid", print_label), async || {
         shop.finish("paid", ["bob"], "gift").await;
-        shop.finish("paid", ["alice"], "gift").await;
+        shop.finish("paid", ["alice", "carol"], "gift").await;
     })
     .await;
 
     let erased = shop.json("erase alice --yes").await;
     assert_eq!(erased["erased"], json!({ "finished message": 1 }));
-    let erased = shop.json("erase bob --yes").await;
-    assert_eq!(erased["erased"], json!({ "effect": 1, "finished message": 1 }));
+    shop.execute("DELETE FROM idem_finished WHERE message_id = 'bob' OR outcome = 'processed'")
+        .await;
+    let erased = shop.json("erase carol --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 1 }));
 }
 
 #[tokio::test]
@@ -173,6 +175,29 @@ async fn erasing_a_message_from_a_broker_clears_the_events_that_name_its_handler
     let erased = shop.json("erase m-1 --yes").await;
     assert_eq!(erased["erased"]["finished message"], 2);
     assert_eq!(shop.count(&format!("{PAYLOADS} AND message_type = 'placed'")).await, 1);
+}
+
+#[idempotent(key = "id", consumer = "forwards", retain = "forever")]
+async fn forward(tx: &mut Tx<Db>, id: MessageId) -> anyhow::Result<()> {
+    tx.publish(Event::new("forwarded", &()).key("somebody-else"))?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn erasing_a_message_leaves_its_events_events_and_those_of_a_message_whose_id_is_its_handlers_key() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("checked", check_address).on("placed", forward);
+    shop.run(service.on("other", forward).ignore("forwarded"), async || {
+        shop.send("checked", ["alice"], "42").await;
+        shop.send("other", ["42"], "").await;
+        until("the events", async || shop.count(PAYLOADS).await == 5).await;
+        shop.drain().await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let erased = shop.json("erase alice --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 2 }));
 }
 
 #[tokio::test]

@@ -8,12 +8,14 @@ use crate::backend::Backend;
 use crate::backend::letters::{has_header, has_id};
 use crate::backend::syntax::{Syntax, any_of, one_of};
 use crate::error::Error;
-use crate::event::headers::{CAUSATION_ID, EVENT_KEY, from_key};
+use crate::event::headers::{CAUSATION_ID, EVENT_KEY, MESSAGE_ID, from_key};
 use crate::features::dead_letters::queries::select;
 use crate::features::finished::call::CallOutcome;
 use crate::features::finished::entry::{Finished, FinishedCall};
 use crate::features::finished::row::hash_of_key;
 use crate::features::finished::table::FinishedMessages;
+use crate::protocol::letter::progress::decode_headers;
+use crate::util::decode;
 
 /// The kept messages that an erasure concerns.
 #[derive(Default)]
@@ -23,8 +25,8 @@ pub(super) struct KeptMessages {
     messages: Vec<Finished>,
     /// The keys that may be ordering keys, which is all of them unless they are one handler's.
     ordering_keys: Vec<String>,
-    /// The handlers' keys for those messages under which other messages were processed, each with those messages' handlers.
-    shared_keys: BTreeMap<String, BTreeSet<String>>,
+    /// The causation ids of the events of the messages that have one of the keys.
+    causes: BTreeSet<String>,
 }
 
 /// Builds the SQL condition that the message with this key has caused a kept message.
@@ -48,62 +50,62 @@ impl KeptMessages {
             Some(handler) => format!("{DIGESTS} {ids} AND handler = {}", sql.literal(handler)),
             None => format!("{DIGESTS} {ids} UNION {DIGESTS} {hashes}"),
         };
-        let mut digests = select(pool, &query, |row| row.text(0)).await?;
-        let mut kept = Self::default();
+        let digests = select(pool, &query, |row| row.text(0)).await?;
+        let mut kept = Self {
+            messages: FinishedMessages::new(pool).read(&digests, 0).await?,
+            ..Self::default()
+        };
         if consumer.is_none() {
             kept.ordering_keys = keys.iter().map(|key| (*key).to_owned()).collect();
         }
+        kept.causes = kept.ids().map(str::to_owned).collect();
+        kept.causes.extend(kept.keys_as_causes(pool).await?);
 
-        // Each round adds the events of the last one's messages.
-        let mut searched = BTreeSet::new();
-        loop {
-            kept.messages
-                .extend(FinishedMessages::new(pool).read(&digests, 0).await?);
-            kept.find_shared_keys(pool).await?;
-            let mut causes = kept.causes(keys);
-            causes.retain(|cause| searched.insert((*cause).to_owned()));
-            if causes.is_empty() {
-                return Ok(kept);
-            }
-
-            // No index has the causation id, so this reads the whole table.
-            let conditions: Vec<String> = causes.iter().map(|id| is_caused_by(sql, id)).collect();
-            let query = format!("{DIGESTS} is_whole = 1 AND {}", any_of(&conditions));
-            digests = select(pool, &query, |row| row.text(0)).await?;
-            let known: BTreeSet<&String> = kept.digests().collect();
-            digests.retain(|digest| !known.contains(digest));
-        }
+        // No index has the causation id, so this reads the whole table. The events of those events may concern anybody.
+        let conditions: Vec<String> = kept.causes(keys).iter().map(|id| is_caused_by(sql, id)).collect();
+        let query = format!("{DIGESTS} is_whole = 1 AND {}", any_of(&conditions));
+        let mut caused = select(pool, &query, |row| row.text(0)).await?;
+        caused.retain(|digest| !digests.contains(digest));
+        kept.messages
+            .extend(FinishedMessages::new(pool).read(&caused, 0).await?);
+        Ok(kept)
     }
 
-    async fn find_shared_keys<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<(), Error> {
-        let keys = self.calls().flat_map(|call| &call.keys);
+    /// Returns the handlers' keys for the messages that have no header `message-id`, because their events name that key as their
+    /// cause. Leaves out a key that another message has too.
+    async fn keys_as_causes<DB: Backend>(&self, pool: &Pool<DB>) -> Result<BTreeSet<String>, Error> {
+        let sql = DB::SYNTAX;
+        let digests = one_of("digest", self.digests().map(|digest| sql.literal(digest)));
+        let query = format!("SELECT digest, headers FROM idem_finished WHERE {digests} AND is_whole = 1");
+        let mut without_id = BTreeSet::new();
+        for (digest, headers) in select(pool, &query, |row| Ok((row.text(0)?, row.optional_bytes(1)?))).await? {
+            let (headers, _) = decode_headers(&headers.unwrap_or_default());
+            if decode::header(&headers, MESSAGE_ID).is_none() {
+                without_id.insert(digest);
+            }
+        }
+
+        let messages = self.messages.iter();
+        let messages = messages.filter(|message| without_id.contains(&message.digest));
+        let calls = messages.flat_map(own_calls);
+        let mut keys: BTreeSet<String> = calls.flat_map(|call| call.keys.clone()).collect();
         let query = format!(
-            "SELECT message_id, handler, digest FROM idem_finished WHERE {} AND outcome = '{}'",
-            one_of("message_id", keys.map(|key| DB::SYNTAX.literal(key))),
-            CallOutcome::Processed.name()
+            "SELECT message_id FROM idem_finished WHERE {} AND NOT ({digests}) AND outcome <> '{}'",
+            one_of("message_id", keys.iter().map(|key| sql.literal(key))),
+            CallOutcome::Skipped.name()
         );
-        let own: BTreeSet<&String> = self.digests().collect();
-        let mut shared_keys: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        let rows = select(pool, &query, |row| Ok((row.text(0)?, row.text(1)?, row.text(2)?))).await?;
-        for (key, handler, digest) in rows {
-            if !own.contains(&digest) {
-                shared_keys.entry(key).or_default().insert(handler);
-            }
+        for shared in select(pool, &query, |row| row.text(0)).await? {
+            keys.remove(&shared);
         }
-        self.shared_keys = shared_keys;
-        Ok(())
+        Ok(keys)
     }
 
-    fn calls(&self) -> impl Iterator<Item = &FinishedCall> {
-        self.messages.iter().flat_map(|message| &message.calls)
-    }
-
-    /// Returns the causation ids of the messages' events: the keys, and the ids of the messages that have them. If a message has
-    /// no header `message-id`, its events name the handler's key instead, so those count too unless another message has them.
+    /// Returns the causation ids of the messages' events: the keys, and those of the messages that have them.
     pub(super) fn causes<'a>(&'a self, keys: &[&'a str]) -> BTreeSet<&'a str> {
-        let handlers_keys = self.calls().flat_map(|call| &call.keys).map(String::as_str);
-        let handlers_keys = handlers_keys.filter(|key| !key.is_empty() && !self.shared_keys.contains_key(*key));
-        keys.iter().copied().chain(self.ids()).chain(handlers_keys).collect()
+        keys.iter()
+            .copied()
+            .chain(self.causes.iter().map(String::as_str))
+            .collect()
     }
 
     pub(super) fn digests(&self) -> impl Iterator<Item = &String> {
@@ -115,17 +117,11 @@ impl KeptMessages {
         ids.filter(|id| !id.is_empty())
     }
 
-    /// Returns each handler's keys for the messages. Another handler may use the same key for something else, and the data under
-    /// the key of a duplicate belongs to the message that was processed.
+    /// Returns each handler's keys for the messages. Another handler may use the same key for something else.
     pub(super) fn keys_by_handler(&self) -> BTreeMap<&str, Vec<String>> {
         let mut keys: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for call in self.calls() {
-            let is_anothers = |key: &String| {
-                let handlers = self.shared_keys.get(key);
-                call.outcome == CallOutcome::Skipped && handlers.is_some_and(|all| all.contains(&call.handler))
-            };
-            let own = call.keys.iter().filter(|key| !is_anothers(key));
-            keys.entry(&call.handler).or_default().extend(own.cloned());
+        for call in self.messages.iter().flat_map(own_calls) {
+            keys.entry(&call.handler).or_default().extend_from_slice(&call.keys);
         }
         keys
     }
@@ -142,4 +138,10 @@ impl KeptMessages {
         let messages = messages.filter(|message| message.may_be_dead() && !message.id.is_empty());
         messages.map(|message| has_id(sql, &sql.literal(&message.id)))
     }
+}
+
+/// Returns the calls whose keys have the message's own data. The key of a duplicate may have another message's.
+fn own_calls(message: &Finished) -> impl Iterator<Item = &FinishedCall> {
+    let is_own = |call: &&FinishedCall| call.outcome != CallOutcome::Skipped || call.keys == [message.id.as_str()];
+    message.calls.iter().filter(is_own)
 }
