@@ -29,6 +29,8 @@ struct Life {
     handlers: &'static str,
     is_web: bool,
     started: u64,
+    /// When its routes first ran, as far as the rows showed at its start.
+    routes_since: u64,
     /// When it ended, and whether it was stopped and not killed.
     ended: Option<(u64, bool)>,
     /// What it has last stored in its report.
@@ -48,11 +50,17 @@ impl World {
     /// Starts a process, which stores what it inherits, and removes the rows of those that were replaced long ago.
     fn start(&mut self, program: usize, handlers: &'static str, is_web: bool) {
         self.now += 1;
+        let twins = self
+            .lives
+            .iter()
+            .filter(|life| life.has_row && life.handlers == handlers);
+        let routes_since = twins.map(|life| life.routes_since).min().unwrap_or(self.now);
         self.lives.push(Life {
             program,
             handlers,
             is_web,
             started: self.now,
+            routes_since,
             ended: None,
             foreign_routes: BTreeSet::new(),
             has_row: true,
@@ -117,11 +125,6 @@ impl World {
         self.lives[index].foreign_routes = Programs::new(&rows).foreign_routes(&self.row(index));
     }
 
-    fn first_start(&self, handlers: &str) -> u64 {
-        let first = self.lives.iter().find(|life| life.handlers == handlers);
-        first.map_or(u64::MAX, |life| life.started)
-    }
-
     fn silence(&self, life: &Life) -> u64 {
         life.ended.map_or(0, |(at, _)| self.now - at)
     }
@@ -138,7 +141,7 @@ impl World {
         let mut process = process(life.handlers, presence, self.now - life.started, silence);
         process.id = index.try_into().unwrap_or_default();
         process.report.foreign_routes.clone_from(&life.foreign_routes);
-        restarted(process, self.now - self.first_start(life.handlers))
+        restarted(process, self.now - life.routes_since)
     }
 
     fn rows(&self) -> Vec<Process> {
@@ -157,7 +160,7 @@ impl World {
     /// Whether the handlers of `other` would lose a message that `own` did not keep for them.
     fn expects_messages(&self, own: &Life, other: &Life) -> bool {
         if other.is_web {
-            return other.ended.is_none() && self.first_start(other.handlers) > self.first_start(own.handlers);
+            return other.ended.is_none() && other.routes_since > own.routes_since;
         }
         let silence = self.silence(other);
         let may_restart = matches!(other.ended, Some((_, false))) && silence < DEPLOY_SECONDS;
