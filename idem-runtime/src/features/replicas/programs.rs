@@ -210,11 +210,11 @@ impl Version<'_> {
         }
 
         // A worker that started when the other left may have taken its place, as in a rollback. If the rows of that time have been
-        // removed, go by the age of the routes.
+        // removed, go by the age of the routes. A new worker does not count then, because it may be a rollback after downtime.
         let has_rows_of_that_time = self.workers.iter().any(|own| own.uptime + DEPLOY >= gone_for);
         let their_age = other.workers.iter().map(|theirs| theirs.age_of_routes()).max();
         let was_there = |own: &&Process| {
-            let own_age = if has_rows_of_that_time {
+            let own_age = if has_rows_of_that_time || own.is_new() {
                 own.uptime
             } else {
                 own.age_of_routes()

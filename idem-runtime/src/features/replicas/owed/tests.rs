@@ -121,8 +121,8 @@ fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_
     let cases: [(&str, Vec<Process>, &[i64]); 6] = [
         ("a job that runs for two minutes each hour", vec![own(50_000), gone(1000, 880)], &[1]),
         ("the same after a restart", vec![own(100), gone(1000, 880), old(worker("a:paid", Stopped, 50_000, 90))], &[1]),
-        ("a stopped program, without the rows that ran beside it", vec![own(100), gone(90_000, 20_000)], &[1]),
-        ("a handler that was rewritten back then", vec![restarted(own(100), 20_100), gone(90_000, 20_000)], &[]),
+        ("a stopped program, without the rows that ran beside it", vec![own(5000), gone(90_000, 20_000)], &[1]),
+        ("a handler that was rewritten back then", vec![restarted(own(5000), 20_100), gone(90_000, 20_000)], &[]),
         ("a rewrite that was rolled back", vec![own(1000), gone(5000, 900)], &[]),
         ("the same with downtime", vec![own(100), gone(5000, 2000), old(worker("a:paid", Stopped, 90_000, 4900))], &[]),
     ];
