@@ -10,6 +10,9 @@ use lapin::{Channel, Connection, ErrorKind, Queue};
 
 use crate::error::Error;
 
+/// The delivery limit of a queue for which none is stated.
+pub(super) const DELIVERY_LIMIT: u32 = 10_000;
+
 /// The waiting queues, each with its longest delay. Messages only expire at the head of a queue, so short delays must
 /// not wait behind long ones.
 const WAITS: [(&str, Duration); 3] = [
@@ -53,7 +56,7 @@ impl Topology {
     }
 
     pub(super) fn delivery_limit(&self) -> u32 {
-        self.stated_limit.unwrap_or(super::DELIVERY_LIMIT)
+        self.stated_limit.unwrap_or(DELIVERY_LIMIT)
     }
 
     /// Declares the waiting queues, whose expired messages go to the main queue. They keep the broker's default
