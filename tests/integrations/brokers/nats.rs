@@ -136,7 +136,9 @@ async fn a_dead_letter_subject_that_the_consumer_itself_reads_is_refused() {
 }
 
 #[idem::idempotent(key = "id", consumer = "hopeless", attempts = 2, retain = "forever")]
-async fn hopeless(#[tx] _tx: &mut sqlx::PgConnection, id: idem_consume::service::MessageId) -> anyhow::Result<()> {
+async fn hopeless(tx: &mut sqlx::PgConnection, id: idem_consume::service::MessageId) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(tx).await?;
+
     // The delay is long enough for a service with an inbox to move the message there.
     let error = idem::error::Marked::declined("not now");
     Err(error.retry_after(Duration::from_secs(4)).into())

@@ -36,6 +36,7 @@ pub(super) async fn walk(operator: &mut Operator) {
     let undo = "effects settle --undone --handler mail --effect send --since 1h --until now";
     operator.fails(undo, 1, "is not paused", "`idem pause --handler mail`");
     operator.succeeds("pause --handler mail");
+    operator.fails(undo, 1, "no calls of an effect named `send`", "`--effect`");
     operator.succeeds("resume --handler mail");
     operator.succeeds("pause orders --service crm --why testing");
     assert!(operator.succeeds("status").contains("Reason: testing"));

@@ -156,8 +156,8 @@ impl<DB: Backend> Subscription<DB> {
         if DB::SYNTAX.is_embedded {
             // There, each statement would commit by itself.
             let mut tx = Transaction::begin(&self.queue.pool).await?;
-            let changed = DB::query(tx.connection(), change).await.map(drop);
-            tx.end(changed, Error::at_inbox).await?;
+            let result = DB::query(tx.connection(), change).await.map(drop);
+            tx.end(result, Error::at_inbox).await?;
         } else {
             statements.insert(0, change);
         }
