@@ -17,7 +17,10 @@ use futures_util::{AsyncRead, AsyncWrite, Stream};
 /// The read half of the socket that lapin uses.
 pub type Reader = Pin<Box<dyn AsyncRead + Send>>;
 
-/// A switch that makes the socket's reads fail. lapin ends the connection at the first failed read.
+/// A switch that makes the socket's reads and writes fail. lapin ends the connection at the first such failure.
+///
+/// Writes have to fail too, because lapin cancels a subscription that is dropped. If the broker got that before it saw the
+/// connection end, it would send new messages to a standby before it has taken back the earlier ones.
 #[derive(Default)]
 pub(super) struct Cut {
     is_done: AtomicBool,
@@ -28,6 +31,14 @@ impl Cut {
     pub(super) fn now(&self) {
         self.is_done.store(true, SeqCst);
         self.reader.wake();
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.is_done.load(SeqCst) {
+            let why = "idem has closed the connection";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
+        }
+        Ok(())
     }
 }
 
@@ -50,16 +61,14 @@ pub(super) struct Socket {
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         self.cut.reader.register(context.waker());
-        if self.cut.is_done.load(SeqCst) {
-            let error = io::Error::new(io::ErrorKind::ConnectionAborted, "idem has closed the connection");
-            return Poll::Ready(Err(error));
-        }
+        self.cut.check()?;
         self.reader.as_mut().poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.cut.check()?;
         self.writer.as_mut().poll_write(context, bytes)
     }
 
@@ -99,5 +108,27 @@ impl Reactor for Timers {
 
     fn tcp_connect_addr(&self, _: SocketAddr) -> impl Future<Output = io::Result<Socket>> + Send + 'static {
         std::future::ready(Err(io::ErrorKind::Unsupported.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::io::{empty, sink};
+    use futures_util::{AsyncWriteExt as _, FutureExt as _};
+
+    use super::*;
+
+    #[test]
+    fn p14_a_socket_sends_nothing_once_it_is_cut() {
+        let cut = Arc::new(Cut::default());
+        let mut socket = Socket {
+            reader: Box::pin(empty()),
+            writer: Box::pin(sink()),
+            cut: Arc::clone(&cut),
+        };
+        let mut write = || socket.write(b"frame").now_or_never().map(|written| written.is_ok());
+        assert_eq!(write(), Some(true));
+        cut.now();
+        assert_eq!(write(), Some(false));
     }
 }

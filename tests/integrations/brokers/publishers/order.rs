@@ -104,7 +104,7 @@ async fn assert_in_order(world: &World) {
     let numbers: Vec<usize> = effects.iter().map(|number| number.parse().unwrap()).collect();
     for key in 0..KEYS {
         let of_key = numbers.iter().filter(|number| *number % KEYS == key);
-        assert!(of_key.is_sorted(), "{numbers:?}");
+        assert!(of_key.is_sorted(), "{:?}: {numbers:?}", world.setup.kind);
     }
 }
 
@@ -183,6 +183,16 @@ async fn p14_two_replicas_keep_the_order_of_a_key_on_nats_redis_and_rabbitmq() {
         idem::Outbox::new(&world.pool).migrate().await.unwrap();
         let findings = consume_in_order(&world, 2, is_single).await;
         assert!(!findings.contains("[order]"), "{findings}");
+    }
+}
+
+/// The first event ends the active consumer's connection while more are being published. That is a race, so run it many times.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_rabbitmqs_standby_gets_no_new_event_before_those_of_a_connection_that_has_ended() {
+    for _ in 0..15 {
+        let world = World::new(Kind::Rabbit).await;
+        idem::Outbox::new(&world.pool).migrate().await.unwrap();
+        consume_in_order(&world, 2, true).await;
     }
 }
 
