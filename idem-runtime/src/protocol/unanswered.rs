@@ -39,17 +39,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 struct Abandoned {
     /// When each was closed, the oldest first. Their sessions may still exist.
     closed: Mutex<Vec<Instant>>,
-    /// The lock lets one task ask at a time.
-    questions: futures_util::lock::Mutex<Questions>,
-}
-
-/// How asking the server about its stuck sessions has gone.
-#[derive(Default)]
-struct Questions {
-    /// When it was last asked, if that has freed no connection.
-    asked: Option<Instant>,
-    /// How many questions in a row have got a connection, but no answer in time.
-    unanswered: u32,
+    /// When the server was last asked about them, if that has freed no connection. The lock lets one task ask at a time.
+    asked: futures_util::lock::Mutex<Option<Instant>>,
 }
 
 enum Stuck {
@@ -97,48 +88,45 @@ impl Abandoned {
 
     /// Counts one more connection, once enough of the earlier ones' sessions have ended.
     async fn add<DB: Backend>(&self, pool: &Pool<DB>) {
-        let mut questions = self.questions.lock().await;
+        let queued_at = Instant::now();
+        let mut asked = self.asked.lock().await;
         while !self.try_add(pool) {
-            if let Some(asked) = questions.asked {
+            if let Some(asked) = *asked {
                 sleep(INTERVAL.saturating_sub(asked.elapsed())).await;
             }
 
             // The statement of each abandoned connection began before the last of them was closed.
             let age = self.closed.lock().last().map_or_default(Instant::elapsed);
-            let stuck = erased(questions.count_stuck(pool, age)).await;
+            // This connection has already waited for the earlier ones' questions, so the patience doubles with each.
+            let patience = SILENCE + queued_at.elapsed();
+            let stuck = erased(count_stuck(pool, age, patience)).await;
             let mut closed = self.closed.lock();
             let ended = match stuck {
                 Stuck::Sessions(sessions) => closed.len().saturating_sub(sessions),
                 Stuck::Unknown => closed.len().min(1),
             };
             closed.drain(..ended);
-            questions.asked = if ended == 0 { Some(Instant::now()) } else { None };
+            *asked = if ended == 0 { Some(Instant::now()) } else { None };
         }
     }
 }
 
-impl Questions {
-    /// Asks the server, on a new connection, how many of this user's statements have run for at least this long.
-    async fn count_stuck<DB: Backend>(&mut self, pool: &Pool<DB>, age: Duration) -> Stuck {
-        let Some(query) = DB::count_stuck_sessions(age) else {
-            return Stuck::Sessions(0);
-        };
+/// Asks the server, on a new connection, how many of this user's statements have run for at least `age`.
+async fn count_stuck<DB: Backend>(pool: &Pool<DB>, age: Duration, patience: Duration) -> Stuck {
+    let Some(query) = DB::count_stuck_sessions(age) else {
+        return Stuck::Sessions(0);
+    };
 
-        // A server that takes no connection is gone or full, so closing a connection does not add a session.
-        let options = pool.connect_options();
-        let Ok(Ok(mut conn)) = timeout(SILENCE, erased(DB::Connection::connect_with(&options))).await else {
-            return Stuck::Sessions(0);
-        };
-        let patience = SILENCE.saturating_mul(2_u32.saturating_pow(self.unanswered));
-        let Ok(result) = timeout(patience, DB::query(&mut conn, query)).await else {
-            self.unanswered += 1;
-            return Stuck::Unknown;
-        };
-        timeout(SILENCE, erased(conn.close())).await.ok();
+    // A server that takes no connection is gone or full, so closing a connection does not add a session.
+    let options = pool.connect_options();
+    let Ok(Ok(mut conn)) = timeout(SILENCE, erased(DB::Connection::connect_with(&options))).await else {
+        return Stuck::Sessions(0);
+    };
+    let Ok(result) = timeout(patience, DB::query(&mut conn, query)).await else {
+        return Stuck::Unknown;
+    };
+    timeout(SILENCE, erased(conn.close())).await.ok();
 
-        let count = result.and_then(|result| result.rows.first().ok_or(sqlx::Error::RowNotFound)?.count(0));
-        let Ok(count) = count else { return Stuck::Unknown };
-        self.unanswered = 0;
-        Stuck::Sessions(count as usize)
-    }
+    let count = result.and_then(|result| result.rows.first().ok_or(sqlx::Error::RowNotFound)?.count(0));
+    count.map_or(Stuck::Unknown, |count| Stuck::Sessions(count as usize))
 }
