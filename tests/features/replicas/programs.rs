@@ -45,13 +45,18 @@ async fn p20_a_handler_that_was_rewritten_a_month_ago_is_owed_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_script_that_has_run_the_service_once_is_owed_nothing_after_ten_minutes() {
+async fn p20_a_program_with_the_same_type_gets_the_messages_that_came_after_its_first_short_run() {
     let world = World::in_short_form().await;
     let _service = world.start("paid=first");
     world.let_pass(60).await;
     stop(world.start("paid=second"));
     world.let_pass(11).await;
-    assert_eq!(kept_for_second(&world, "paid").await, 0);
+    assert_eq!(kept_for_second(&world, "paid").await, 20);
+    let concerns = world.attention().join("\n");
+    assert!(concerns.contains("`idem dismiss --handler second`"), "{concerns}");
+
+    let _second_run = world.start("paid=second");
+    world.ends_with("second", 0..20).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -86,7 +86,10 @@ impl<'p> Programs<'p> {
             if outlived >= DEPLOY {
                 self.likeness(other, process) >= Likeness::Wider
             } else {
-                was_stopped_for_it && !outlived.is_zero() && self.likeness(other, process) == Likeness::Close
+                was_stopped_for_it
+                    && !outlived.is_zero()
+                    && self.likeness(other, process) == Likeness::Close
+                    && !self.has_only_restarted(other, process)
             }
         };
         let mut others = self.all.iter();
@@ -104,6 +107,12 @@ impl<'p> Programs<'p> {
         let mut alike = self.version(process).into_iter().flat_map(|version| &version.workers);
         let is_last_of_version = alike.all(|worker| worker.silence >= process.silence);
         self.is_replaced(process) && !(is_last_of_version && self.all.iter().any(is_witness_for))
+    }
+
+    /// Whether a worker that has started after another is no successor, because its version was there all along.
+    fn has_only_restarted(&self, survivor: &Process, gone: &Process) -> bool {
+        let both = self.version(survivor).zip(self.version(gone));
+        !survivor.report.waives_shared_source && both.is_some_and(|(survivor, gone)| survivor.has_outlasted(gone))
     }
 
     fn likeness(&self, survivor: &Process, gone: &Process) -> Likeness {
@@ -161,10 +170,11 @@ fn evidence(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
         let mut workers = own.workers.iter();
         workers.any(|worker| worker.report.foreign_routes.contains(route))
     };
+    let is_away = |gone: &Version<'_>, stayed: &Version<'_>| gone.silence() >= DEPLOY && stayed.has_outlasted(gone);
     let mut foreign = BTreeSet::new();
     for other in all.iter().filter(|other| other.sample.service == own.sample.service) {
         let theirs = other.routes.difference(&own.routes);
-        if own.has_run_beside(other) || own.has_outlasted(other) {
+        if own.has_run_beside(other) || is_away(own, other) || is_away(other, own) {
             foreign.extend(theirs.cloned());
         } else {
             foreign.extend(theirs.filter(|route| is_stored(route)).cloned());
@@ -181,13 +191,19 @@ fn inheritance(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
         let is_earlier = other.workers.iter().any(|worker| Some(worker.started) < last_start);
         other.sample.service == own.sample.service
             && is_earlier
-            // After a long canary, the old version counts the added routes as foreign, although they are its program's.
-            && !other.is_absorbed(all)
             && !own.differs(other)
             && own.likeness(other) > Likeness::None
     };
-    let predecessors = all.iter().filter(is_predecessor);
-    predecessors.flat_map(|other| &other.foreign).cloned().collect()
+    let mut inherited = BTreeSet::new();
+    for predecessor in all.iter().filter(is_predecessor) {
+        // After a long canary, the old version counts the added routes as foreign, although they are its program's.
+        let is_added = |route: &Route| {
+            let mut absorbers = all.iter().filter(|other| other.has_absorbed(predecessor));
+            absorbers.any(|absorber| absorber.routes.contains(route))
+        };
+        inherited.extend(predecessor.foreign.iter().filter(|route| !is_added(route)).cloned());
+    }
+    inherited
 }
 
 impl Version<'_> {
@@ -201,37 +217,35 @@ impl Version<'_> {
         self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(overlaps_any)
     }
 
-    /// Whether the other version has left while this one simply went on, although the two share no handler, and their routes had
-    /// both been around for longer than a deploy. That is a program that only runs now and then, or one that is stopped.
+    /// Whether the other version has left while this one simply went on, and the two share no handler. That may be a program that
+    /// only runs now and then, which has to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
     fn has_outlasted(&self, other: &Self) -> bool {
         let gone_for = other.silence();
-        if gone_for < DEPLOY || share_a_handler(self.sample, other.sample) {
+        if share_a_handler(self.sample, other.sample) {
             return false;
         }
 
         // A worker that started when the other left may have taken its place, as in a rollback. If the rows of that time have been
         // removed, go by the age of the routes. A new worker does not count then, because it may be a rollback after downtime.
         let has_rows_of_that_time = self.workers.iter().any(|own| own.uptime + DEPLOY >= gone_for);
-        let their_age = other.workers.iter().map(|theirs| theirs.age_of_routes()).max();
+        let their_ages = other.workers.iter().map(|theirs| theirs.age_of_routes());
+        let least_age = their_ages.max().unwrap_or_default().min(gone_for + DEPLOY);
         let was_there = |own: &&Process| {
             let own_age = if has_rows_of_that_time || own.is_new() {
                 own.uptime
             } else {
                 own.age_of_routes()
             };
-            own.silence < gone_for && own_age.min(their_age.unwrap_or_default()) >= gone_for + DEPLOY
+            own.silence < gone_for && own_age >= least_age
         };
         self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(was_there)
     }
 
-    /// Whether it has been gone for the time of a deploy, and a version with all of its routes and more has gone on.
-    fn is_absorbed(&self, all: &[Self]) -> bool {
-        let absorbs = |other: &Self| {
-            other.sample.service == self.sample.service
-                && self.routes.is_subset(&other.routes)
-                && self.silence() >= other.silence() + DEPLOY
-        };
-        all.iter().any(absorbs)
+    /// Whether it has all of the other's routes, and has gone on for the time of a deploy since that one left.
+    fn has_absorbed(&self, other: &Self) -> bool {
+        other.sample.service == self.sample.service
+            && other.routes.is_subset(&self.routes)
+            && other.silence() >= self.silence() + DEPLOY
     }
 
     /// How long ago the last of its workers has reported.

@@ -98,7 +98,7 @@ fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_b
         ("the same after ten minutes", vec![own("a:order.*"), stopped_for_it("b:order.paid")], &[]),
         ("a script that takes everything", vec![own("a:#"), stopped_for_it("b:paid")], &[1]),
         ("a rewritten handler that takes everything", vec![own("a:#"), just_stopped("b:#")], &[]),
-        ("a script that has ended", vec![own("a:paid"), worker("b:paid", Stopped, 700, 650)], &[]),
+        ("a program after its first short run", vec![own("a:paid"), worker("b:paid", Stopped, 700, 650)], &[1]),
         ("a program with the same type", vec![own("a:paid"), worker("b:paid", Stopped, 5000, 1)], &[1]),
         ("a program that shares a handler", vec![own("a"), worker("a b", Stopped, 5000, 1)], &[1]),
         ("a long canary that has added a handler", vec![own("a b"), stopped_for_it_late("a")], &[]),
@@ -118,8 +118,10 @@ fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_
     let old = |process| restarted(process, 90_000);
     let gone = |uptime, silence| old(worker("b:paid", Stopped, uptime, silence));
     let own = |uptime| old(worker("a:paid", Running, uptime, 0));
-    let cases: [(&str, Vec<Process>, &[i64]); 6] = [
+    let cases: [(&str, Vec<Process>, &[i64]); 8] = [
         ("a job that runs for two minutes each hour", vec![own(50_000), gone(1000, 880)], &[1]),
+        ("its first run", vec![own(50_000), worker("b:paid", Stopped, 1000, 880)], &[1]),
+        ("a restart soon after that", vec![own(60), worker("b:paid", Stopped, 300, 180), old(worker("a:paid", Stopped, 50_000, 50))], &[1]),
         ("the same after a restart", vec![own(100), gone(1000, 880), old(worker("a:paid", Stopped, 50_000, 90))], &[1]),
         ("a stopped program, without the rows that ran beside it", vec![own(5000), gone(90_000, 20_000)], &[1]),
         ("a handler that was rewritten back then", vec![restarted(own(5000), 20_100), gone(90_000, 20_000)], &[]),

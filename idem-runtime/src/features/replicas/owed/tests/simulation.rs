@@ -205,9 +205,18 @@ fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not
             ..World::default()
         };
 
-        // Until two programs have run side by side, no rule can tell a restart of one from its replacement.
+        // No rule can tell a restart of one program from its replacement, until the two have run side by side, or one that shares
+        // no handler has come and gone.
         let first = [version(&mut rng, 0), version(&mut rng, 1)];
-        world.deploy(&first, &mut rng);
+        let [one, other] = first.map(|(_, handlers)| worker(handlers, Running, 0, 0));
+        if share_a_handler(&one, &other) || rng.bool() {
+            world.deploy(&first, &mut rng);
+        } else {
+            world.deploy(&first[..1], &mut rng);
+            world.start(1, first[1].1, false);
+            world.wait(rng.u64(..DEPLOY_SECONDS / 2));
+            world.end(world.lives.len() - 1, rng.bool());
+        }
         world.wait(DEPLOY_SECONDS);
         for _ in 0..12 {
             let running = world.running_workers();
