@@ -9,6 +9,8 @@
 //! then each committed claim under an empty name, which earlier releases skip. The flag `went_on` is a suffix after those,
 //! so that an SQL statement can append it.
 
+use std::io::Write as _;
+
 use crate::backend::letters::{PROGRESS, WENT_ON};
 use crate::error::committed::CommittedClaim;
 use crate::message::key::Identity;
@@ -121,10 +123,12 @@ fn decode_claim(stored: &[u8]) -> Option<CommittedClaim> {
 pub(crate) type Headers = Vec<(String, Vec<u8>)>;
 
 pub(crate) fn encode_headers(headers: &[(String, Vec<u8>)]) -> Vec<u8> {
-    let parts = headers.iter().flat_map(|(name, value)| [name.as_bytes(), value]);
-    parts
-        .flat_map(|part| [format!("{}:", part.len()).as_bytes(), part].concat())
-        .collect()
+    let mut encoded = Vec::new();
+    for part in headers.iter().flat_map(|(name, value)| [name.as_bytes(), value]) {
+        let _ = write!(encoded, "{}:", part.len());
+        encoded.extend_from_slice(part);
+    }
+    encoded
 }
 
 /// Returns the headers, and the bytes that follow them.
