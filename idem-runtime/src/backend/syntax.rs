@@ -76,6 +76,9 @@ pub struct Syntax {
     /// Builds an INSERT of these rows, in their order. `into` names the table and its columns.
     #[cfg(feature = "outbox")]
     pub(crate) insert: fn(into: &str, rows: Vec<Vec<Value>>, Columns<'_>) -> Statement,
+    /// Whether a value of such an INSERT may name an earlier column of its row.
+    #[cfg(feature = "outbox")]
+    pub(crate) reads_earlier_columns: bool,
     /// What turns a text into an event's id.
     #[cfg(feature = "outbox")]
     pub(crate) as_uuid: &'static str,

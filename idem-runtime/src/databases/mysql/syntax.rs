@@ -47,6 +47,8 @@ impl Query for MySql {
         #[cfg(feature = "outbox")]
         insert,
         #[cfg(feature = "outbox")]
+        reads_earlier_columns: true,
+        #[cfg(feature = "outbox")]
         as_uuid: "",
         #[cfg(feature = "outbox")]
         through_gate,

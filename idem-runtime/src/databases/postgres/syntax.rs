@@ -60,6 +60,8 @@ impl Query for Postgres {
         #[cfg(feature = "outbox")]
         insert: bound::insert,
         #[cfg(feature = "outbox")]
+        reads_earlier_columns: false,
+        #[cfg(feature = "outbox")]
         as_uuid: "::pg_catalog.uuid",
         #[cfg(feature = "outbox")]
         through_gate: |_, value| value.to_owned(),

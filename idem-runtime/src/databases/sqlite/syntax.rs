@@ -47,6 +47,8 @@ impl Query for Sqlite {
         #[cfg(feature = "outbox")]
         insert,
         #[cfg(feature = "outbox")]
+        reads_earlier_columns: false,
+        #[cfg(feature = "outbox")]
         as_uuid: "",
         #[cfg(feature = "outbox")]
         through_gate: |_, value| value.to_owned(),

@@ -218,6 +218,8 @@ impl NewRow {
         let into = format!("idem_inbox ({})", Self::COLUMNS);
         let now = sql.now;
         let ready = State::Ready.name();
+        // MySQL parses and sets up each row's expressions, so read the clock only once in each.
+        let sent_at = if sql.reads_earlier_columns { "sent_at" } else { now };
 
         // The server sets up each expression again for each execution, so the usual messages get a shorter statement.
         let are_due = rows.iter().all(|row| matches!(row.timing, Timing::Now));
@@ -239,8 +241,8 @@ impl NewRow {
             ] = wait
             else {
                 return format!(
-                    "{VERSION}, {queue}, '', {id}, {topic}, {lane}, 1, 0, '{ready}', 1, 0, NULL, {now}, {now}, {now}, \
-                     {size}, {headers}, {payload}"
+                    "{VERSION}, {queue}, '', {id}, {topic}, {lane}, 1, 0, '{ready}', 1, 0, NULL, {now}, {sent_at}, \
+                     {sent_at}, {size}, {headers}, {payload}"
                 );
             };
             // A time in the past means now.
