@@ -60,6 +60,23 @@ async fn p20_a_program_with_the_same_type_gets_the_messages_that_came_after_its_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p20_once_a_script_is_dismissed_a_rewritten_handler_is_owed_nothing_again() {
+    const WITNESSES: &str = "idem_processes WHERE report LIKE '%has_strangers%'";
+    let world = World::in_short_form().await;
+    let old = world.start("paid=second");
+    world.let_pass(60).await;
+    stop(world.start("paid=first"));
+    world.let_pass(11).await;
+    until("the evidence", async || count(&world, WITNESSES).await == 1).await;
+    world.actions().dismiss_processes(None).await.unwrap();
+    until("its end", async || count(&world, WITNESSES).await == 0).await;
+
+    let _rewritten = world.start("paid=first");
+    stop(old);
+    assert_eq!(kept_for_second(&world, "paid").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p20_a_program_that_shares_a_handler_is_owed_its_messages_through_the_others_deploys() {
     let world = World::in_short_form().await;
     let away = world.start("paid=first sent=second");

@@ -1,14 +1,19 @@
 //! Tells the versions of one program from different programs that read the same source.
 //!
-//! A deploy has two sets of routes too, but not for long. So two workers are *different programs* once they have run side by side
-//! for the time of a deploy. Each then counts the routes that only the other has as *foreign*, and keeps them in its report.
-//! A later version inherits them, so the evidence outlasts the rows that it came from.
+//! Workers that share a handler are one program, unless they have run side by side for longer than a deploy takes. Each then
+//! counts the routes that only the other has as *foreign*.
+//!
+//! Workers that share no handler are *strangers*, and normally different programs. The exception is a rewrite of all handlers,
+//! where one takes over the other's types just as it leaves. A second program can look like that, so the exception ends once
+//! any strangers of the service have been seen together.
+//!
+//! Each worker keeps this evidence in its report. Later versions inherit it, so it outlasts the rows that it came from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::features::health::thresholds::DEPLOY;
-use crate::features::replicas::report::{Consumer, Presence, Process, Route};
+use crate::features::replicas::report::{Consumer, Evidence, Presence, Process, Route};
 use crate::message::pattern::Pattern;
 
 /// The processes of one or more services, and what is known about their programs.
@@ -17,6 +22,8 @@ pub(crate) struct Programs<'p> {
     versions: Vec<Version<'p>>,
     /// For each worker's id, its index in `versions`.
     indexes: BTreeMap<i64, usize>,
+    /// The services in which strangers have been seen together.
+    with_strangers: BTreeSet<&'p str>,
 }
 
 /// The workers of one service that have the same routes.
@@ -25,6 +32,8 @@ struct Version<'p> {
     sample: &'p Process,
     workers: Vec<&'p Process>,
     routes: BTreeSet<Route>,
+    /// Those of its routes that no other version has carried on since it left.
+    last_routes: BTreeSet<Route>,
     foreign: BTreeSet<Route>,
 }
 
@@ -42,7 +51,8 @@ impl<'p> Programs<'p> {
     pub(crate) fn new(all: &'p [Process]) -> Self {
         let mut versions = group_by_routes(all);
         for index in 0..versions.len() {
-            versions[index].foreign = evidence(&versions[index], &versions);
+            versions[index].last_routes = last_routes(&versions[index], &versions);
+            versions[index].foreign = foreign_routes(&versions[index], &versions);
         }
 
         // Go from the oldest version to the newest, so that each passes on what it has inherited itself.
@@ -56,17 +66,24 @@ impl<'p> Programs<'p> {
         for (index, version) in versions.iter().enumerate() {
             indexes.extend(version.workers.iter().map(|worker| (worker.id, index)));
         }
-        Self { all, versions, indexes }
+        Self {
+            all,
+            with_strangers: services_with_strangers(&versions),
+            versions,
+            indexes,
+        }
     }
 
     pub(crate) fn processes(&self) -> &'p [Process] {
         self.all
     }
 
-    /// The routes that a worker knows to belong to other programs.
-    pub(super) fn foreign_routes(&self, worker: &Process) -> BTreeSet<Route> {
-        let version = self.version(worker);
-        version.map_or_default(|version| version.foreign.clone())
+    /// What a worker knows about other programs.
+    pub(super) fn evidence(&self, worker: &Process) -> Evidence {
+        self.version(worker).map_or_default(|version| Evidence {
+            foreign_routes: version.foreign.clone(),
+            has_strangers: self.with_strangers.contains(&*worker.service),
+        })
     }
 
     /// Whether two workers share a handler, and are not known to be different programs.
@@ -86,10 +103,7 @@ impl<'p> Programs<'p> {
             if outlived >= DEPLOY {
                 self.likeness(other, process) >= Likeness::Wider
             } else {
-                was_stopped_for_it
-                    && !outlived.is_zero()
-                    && self.likeness(other, process) == Likeness::Close
-                    && !self.has_only_restarted(other, process)
+                was_stopped_for_it && !outlived.is_zero() && self.likeness(other, process) == Likeness::Close
             }
         };
         let mut others = self.all.iter();
@@ -109,20 +123,24 @@ impl<'p> Programs<'p> {
         self.is_replaced(process) && !(is_last_of_version && self.all.iter().any(is_witness_for))
     }
 
-    /// Whether a worker that has started after another is no successor, because its version was there all along.
-    fn has_only_restarted(&self, survivor: &Process, gone: &Process) -> bool {
-        let both = self.version(survivor).zip(self.version(gone));
-        !survivor.report.waives_shared_source && both.is_some_and(|(survivor, gone)| survivor.has_outlasted(gone))
-    }
-
     fn likeness(&self, survivor: &Process, gone: &Process) -> Likeness {
         match (self.version(survivor), self.version(gone)) {
             (Some(_), Some(_)) if survivor.report.waives_shared_source => Likeness::Close,
-            (Some(survivor), Some(gone)) => survivor.likeness(gone),
+            (Some(survivor), Some(gone)) if !survivor.is_stranger_to(gone) => survivor.likeness_of_routes(gone),
+            (Some(survivor), Some(gone)) if self.may_be_rewrite(survivor, gone) => survivor.likeness_of_types(gone),
             // A service has one kind of web process.
             (None, None) => Likeness::Close,
             _ => Likeness::None,
         }
+    }
+
+    /// Whether a stranger has started at about the time that the other left, and nothing shows a second program.
+    fn may_be_rewrite(&self, survivor: &Version<'_>, gone: &Version<'_>) -> bool {
+        let is_in_time = |age: Duration| age.abs_diff(gone.silence()) < DEPLOY;
+        let mut workers = survivor.workers.iter();
+        workers.any(|worker| is_in_time(worker.uptime) || is_in_time(worker.age_of_routes()))
+            && !self.with_strangers.contains(&*gone.sample.service)
+            && !self.versions.iter().any(|other| other.has_outlasted(gone))
     }
 
     /// Returns `None` for a web process.
@@ -143,6 +161,7 @@ fn group_by_routes(all: &[Process]) -> Vec<Version<'_>> {
                 sample: worker,
                 workers: vec![worker],
                 routes: routes_of(worker),
+                last_routes: BTreeSet::new(),
                 foreign: BTreeSet::new(),
             }),
         }
@@ -163,18 +182,28 @@ fn routes_of(worker: &Process) -> BTreeSet<Route> {
     routes
 }
 
+/// Leaves out the routes that have moved to another version, as when a worker is split in two. They are foreign to the other
+/// half, but do not show that the old worker was another program.
+fn last_routes(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
+    let has_gone_on = |other: &&Version<'_>| other.has_gone_on_without(own) || (other.is_live() && !own.is_live());
+    let mut routes = own.routes.clone();
+    for other in own.in_its_service(all).filter(has_gone_on) {
+        routes.retain(|route| !other.routes.contains(route));
+    }
+    routes
+}
+
 /// Returns the foreign routes that a version's workers have stored or have run beside. A route that no row has any more, as
 /// after `idem dismiss`, is forgotten.
-fn evidence(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
+fn foreign_routes(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
     let is_stored = |route: &Route| {
         let mut workers = own.workers.iter();
-        workers.any(|worker| worker.report.foreign_routes.contains(route))
+        workers.any(|worker| worker.report.evidence.foreign_routes.contains(route))
     };
-    let is_away = |gone: &Version<'_>, stayed: &Version<'_>| gone.silence() >= DEPLOY && stayed.has_outlasted(gone);
     let mut foreign = BTreeSet::new();
-    for other in all.iter().filter(|other| other.sample.service == own.sample.service) {
+    for other in own.in_its_service(all) {
         let theirs = other.routes.difference(&own.routes);
-        if own.has_run_beside(other) || is_away(own, other) || is_away(other, own) {
+        if !own.is_stranger_to(other) && own.has_run_beside(other) {
             foreign.extend(theirs.cloned());
         } else {
             foreign.extend(theirs.filter(|route| is_stored(route)).cloned());
@@ -183,22 +212,39 @@ fn evidence(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
     foreign
 }
 
+/// Returns the services whose rows or reports show strangers that have been seen together. That is forgotten once a service has
+/// no strangers left, as after `idem dismiss`.
+fn services_with_strangers<'p>(all: &[Version<'p>]) -> BTreeSet<&'p str> {
+    let has_seen_stranger = |own: &&Version<'_>| {
+        let mut workers = own.in_its_service(all).flat_map(|version| &version.workers);
+        let is_stored = workers.any(|worker| worker.report.evidence.has_strangers);
+        let mut strangers = own.in_its_service(all).filter(|other| own.is_stranger_to(other));
+        strangers.any(|other| {
+            let has_come_and_gone = other.silence() >= DEPLOY && own.has_outlasted(other);
+            own.sample.shares_a_source_with(other.sample)
+                && (is_stored || has_come_and_gone || own.has_run_beside(other))
+        })
+    };
+    let witnesses = all.iter().filter(has_seen_stranger);
+    witnesses.map(|version| &*version.sample.service).collect()
+}
+
 /// Returns the foreign routes of each earlier version that this one may be the successor of. If its routes fit several
 /// programs, it so differs from all of them, and replaces none.
 fn inheritance(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
     let last_start = own.workers.iter().map(|worker| worker.started).max();
     let is_predecessor = |other: &&Version<'_>| {
         let is_earlier = other.workers.iter().any(|worker| Some(worker.started) < last_start);
-        other.sample.service == own.sample.service
-            && is_earlier
-            && !own.differs(other)
-            && own.likeness(other) > Likeness::None
+        is_earlier && !own.is_stranger_to(other) && !own.differs(other)
     };
     let mut inherited = BTreeSet::new();
-    for predecessor in all.iter().filter(is_predecessor) {
+    for predecessor in own.in_its_service(all).filter(is_predecessor) {
         // After a long canary, the old version counts the added routes as foreign, although they are its program's.
+        let has_absorbed_it = |other: &&Version<'_>| {
+            predecessor.routes.is_subset(&other.routes) && other.has_gone_on_without(predecessor)
+        };
         let is_added = |route: &Route| {
-            let mut absorbers = all.iter().filter(|other| other.has_absorbed(predecessor));
+            let mut absorbers = own.in_its_service(all).filter(has_absorbed_it);
             absorbers.any(|absorber| absorber.routes.contains(route))
         };
         inherited.extend(predecessor.foreign.iter().filter(|route| !is_added(route)).cloned());
@@ -207,6 +253,18 @@ fn inheritance(own: &Version<'_>, all: &[Version<'_>]) -> BTreeSet<Route> {
 }
 
 impl Version<'_> {
+    fn in_its_service<'a, 'p>(&'a self, all: &'a [Version<'p>]) -> impl Iterator<Item = &'a Version<'p>> {
+        all.iter().filter(|other| other.sample.service == self.sample.service)
+    }
+
+    fn is_stranger_to(&self, other: &Version<'_>) -> bool {
+        !share_a_handler(self.sample, other.sample)
+    }
+
+    fn is_live(&self) -> bool {
+        self.workers.iter().any(|worker| worker.presence.is_live())
+    }
+
     /// Whether a worker of each has read one source at the same time, for longer than a deploy takes.
     fn has_run_beside(&self, other: &Self) -> bool {
         let overlaps = |own: &Process, theirs: &Process| {
@@ -217,35 +275,22 @@ impl Version<'_> {
         self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(overlaps_any)
     }
 
-    /// Whether the other version has left while this one simply went on, and the two share no handler. That may be a program that
-    /// only runs now and then, which has to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
+    /// Whether a stranger has left while this version simply went on. That may be a program that only runs now and then, which has
+    /// to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
     fn has_outlasted(&self, other: &Self) -> bool {
+        // A worker that started when the other left may have taken its place, as in a rollback.
         let gone_for = other.silence();
-        if share_a_handler(self.sample, other.sample) {
-            return false;
-        }
-
-        // A worker that started when the other left may have taken its place, as in a rollback. If the rows of that time have been
-        // removed, go by the age of the routes. A new worker does not count then, because it may be a rollback after downtime.
-        let has_rows_of_that_time = self.workers.iter().any(|own| own.uptime + DEPLOY >= gone_for);
         let their_ages = other.workers.iter().map(|theirs| theirs.age_of_routes());
-        let least_age = their_ages.max().unwrap_or_default().min(gone_for + DEPLOY);
-        let was_there = |own: &&Process| {
-            let own_age = if has_rows_of_that_time || own.is_new() {
-                own.uptime
-            } else {
-                own.age_of_routes()
-            };
-            own.silence < gone_for && own_age >= least_age
-        };
-        self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(was_there)
+        let least_uptime = their_ages.max().unwrap_or_default().min(gone_for + DEPLOY);
+        let was_there = |own: &&Process| own.silence < gone_for && own.uptime >= least_uptime;
+        self.is_stranger_to(other)
+            && self.sample.shares_a_source_with(other.sample)
+            && self.workers.iter().any(was_there)
     }
 
-    /// Whether it has all of the other's routes, and has gone on for the time of a deploy since that one left.
-    fn has_absorbed(&self, other: &Self) -> bool {
-        other.sample.service == self.sample.service
-            && other.routes.is_subset(&self.routes)
-            && other.silence() >= self.silence() + DEPLOY
+    /// Whether it has reported for the time of a deploy since the other left.
+    fn has_gone_on_without(&self, other: &Self) -> bool {
+        other.silence() >= self.silence() + DEPLOY
     }
 
     /// How long ago the last of its workers has reported.
@@ -255,21 +300,24 @@ impl Version<'_> {
     }
 
     fn differs(&self, other: &Self) -> bool {
-        !self.foreign.is_disjoint(&other.routes) || !other.foreign.is_disjoint(&self.routes)
+        !self.foreign.is_disjoint(&other.last_routes) || !other.foreign.is_disjoint(&self.routes)
     }
 
-    fn likeness(&self, gone: &Self) -> Likeness {
+    /// Compares it with a version that shares a handler.
+    fn likeness_of_routes(&self, gone: &Self) -> Likeness {
         // A version that has all of the other's routes leaves nothing to keep for it, however long its canary has run.
         if self.differs(gone) && !gone.routes.is_subset(&self.routes) {
             return Likeness::None;
         }
-        if share_a_handler(self.sample, gone.sample) {
-            return Likeness::Close;
-        }
+        Likeness::Close
+    }
+
+    /// Compares it with a stranger, on each of that one's sources.
+    fn likeness_of_types(&self, gone: &Self) -> Likeness {
         let of_source = |theirs: &Consumer| {
             let mut consumers = self.sample.consumers.iter();
             let own = consumers.find(|own| self.sample.address(own) == gone.sample.address(theirs));
-            own.map_or(Likeness::None, |own| likeness_of_types(own, theirs))
+            own.map_or(Likeness::None, |own| likeness_of_patterns(own, theirs))
         };
         let sources = gone.sample.consumers.iter();
         sources.map(of_source).min().unwrap_or(Likeness::None)
@@ -278,7 +326,7 @@ impl Version<'_> {
 
 /// Finds out whether one consumer routes all the types of another. A pattern that matches everything, as a script's might,
 /// says nothing about that.
-fn likeness_of_types(own: &Consumer, theirs: &Consumer) -> Likeness {
+fn likeness_of_patterns(own: &Consumer, theirs: &Consumer) -> Likeness {
     if own.reading != theirs.reading {
         return Likeness::None;
     }

@@ -126,7 +126,29 @@ fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_
         ("a stopped program, without the rows that ran beside it", vec![own(5000), gone(90_000, 20_000)], &[1]),
         ("a handler that was rewritten back then", vec![restarted(own(5000), 20_100), gone(90_000, 20_000)], &[]),
         ("a rewrite that was rolled back", vec![own(1000), gone(5000, 900)], &[]),
-        ("the same with downtime", vec![own(100), gone(5000, 2000), old(worker("a:paid", Stopped, 90_000, 4900))], &[]),
+        ("two programs that take turns", vec![own(100), gone(5000, 2000), old(worker("a:paid", Stopped, 90_000, 4900))], &[1]),
+    ];
+    for (case, all, expected) in cases {
+        let all = numbered(all);
+        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
+        assert_eq!(owed, expected, "{case}");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn p20_a_third_set_of_routes_neither_replaces_a_program_nor_brings_a_replaced_version_back() {
+    let live = |handlers, uptime| worker(handlers, Running, uptime, 0);
+    let gone = |handlers, uptime, silence| worker(handlers, Stopped, uptime, silence);
+    let cases: [(&str, Vec<Process>, &[i64]); 8] = [
+        ("two jobs in a row", vec![live("a:paid x", 9000), gone("b:paid", 300, 200), gone("c:paid", 190, 100)], &[1, 2]),
+        ("two jobs that take turns", vec![live("c:paid", 60), gone("b:paid", 4000, 3900)], &[1]),
+        ("a job after a program has stopped", vec![live("a:paid x", 9000), gone("b:paid", 8000, 50), live("c:paid", 40)], &[1, 2]),
+        ("a deploy after a job's first run", vec![live("a:paid x", 60), gone("b:paid", 300, 180), gone("a:paid", 9000, 50)], &[1]),
+        ("a split", vec![live("a y", 5000), live("b", 5000), gone("a x b", 9000, 4990)], &[1]),
+        ("one whose halves share a handler", vec![live("s a y", 5000), live("s b", 5000), gone("s a x b", 9000, 4990)], &[1]),
+        ("a version that drops a shared handler", vec![live("a y", 5000), live("s b", 5100), gone("s a x", 5100, 4990)], &[1]),
+        ("a trial that has moved in", vec![live("a y", 60), gone("y", 5000, 4900), gone("a x", 9000, 50)], &[]),
     ];
     for (case, all, expected) in cases {
         let all = numbered(all);

@@ -6,14 +6,16 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 
 use super::*;
-use crate::features::replicas::report::{Route, SILENT_AFTER};
+use crate::features::replicas::report::{Evidence, SILENT_AFTER};
+
+/// The versions of a program whose only handler is rewritten.
+const REWRITTEN: &[&str] = &["a:paid", "x:paid"];
 
 /// Pairs of programs on one source, each with the versions that may follow each other. A web process belongs to the first.
 const SERVICES: [[&[&str]; 2]; 6] = [
     [&["a", "a x", "a y"], &["b", "b z"]],
-    // One program's only handler is rewritten.
-    [&["a:paid", "x:paid"], &["b", "b z"]],
-    [&["a:paid", "x:paid"], &["b:#", "b:# z"]],
+    [REWRITTEN, &["b", "b z"]],
+    [REWRITTEN, &["b:#", "b:# z"]],
     // The programs share a type, or a handler.
     [&["a:paid", "a:paid x"], &["b:paid", "b:paid z"]],
     [&["s a", "s a x", "s a:a,wider"], &["s b", "s b z"]],
@@ -34,7 +36,7 @@ struct Life {
     /// When it ended, and whether it was stopped and not killed.
     ended: Option<(u64, bool)>,
     /// What it has last stored in its report.
-    foreign_routes: BTreeSet<Route>,
+    evidence: Evidence,
     has_row: bool,
 }
 
@@ -62,7 +64,7 @@ impl World {
             started: self.now,
             routes_since,
             ended: None,
-            foreign_routes: BTreeSet::new(),
+            evidence: Evidence::default(),
             has_row: true,
         });
         self.store_evidence(self.lives.len() - 1);
@@ -122,7 +124,7 @@ impl World {
 
     fn store_evidence(&mut self, index: usize) {
         let rows = self.rows();
-        self.lives[index].foreign_routes = Programs::new(&rows).foreign_routes(&self.row(index));
+        self.lives[index].evidence = Programs::new(&rows).evidence(&self.row(index));
     }
 
     fn silence(&self, life: &Life) -> u64 {
@@ -140,7 +142,7 @@ impl World {
         let process = if life.is_web { web } else { worker };
         let mut process = process(life.handlers, presence, self.now - life.started, silence);
         process.id = index.try_into().unwrap_or_default();
-        process.report.foreign_routes.clone_from(&life.foreign_routes);
+        process.report.evidence.clone_from(&life.evidence);
         restarted(process, self.now - life.routes_since)
     }
 
@@ -238,9 +240,15 @@ fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not
         let expected = last
             .iter()
             .flat_map(|(_, handlers)| routes(&worker(handlers, Running, 0, 0)));
-        let expected: BTreeSet<String> = expected.collect();
+        let mut expected: BTreeSet<String> = expected.collect();
+
+        // Beside a second program, a handler that was rewritten stays owed until it is dismissed.
+        let is_rewritten = |route: &String| programs[0] == REWRITTEN && REWRITTEN.contains(&route.as_str());
+        expected.retain(|route| !is_rewritten(route));
         for index in world.running_workers() {
-            assert_eq!(world.reached_by(index), expected, "worker {index} in {world:?}");
+            let mut reached = world.reached_by(index);
+            reached.retain(|route| !is_rewritten(route));
+            assert_eq!(reached, expected, "worker {index} in {world:?}");
         }
     }
 }
