@@ -140,7 +140,6 @@ impl<'p> Programs<'p> {
         let mut workers = survivor.workers.iter();
         workers.any(|worker| is_in_time(worker.uptime) || is_in_time(worker.age_of_routes()))
             && !self.with_strangers.contains(&*gone.sample.service)
-            && !self.versions.iter().any(|other| other.has_outlasted(gone))
     }
 
     /// Returns `None` for a web process.
@@ -220,9 +219,8 @@ fn services_with_strangers<'p>(all: &[Version<'p>]) -> BTreeSet<&'p str> {
         let is_stored = workers.any(|worker| worker.report.evidence.has_strangers);
         let mut strangers = own.in_its_service(all).filter(|other| own.is_stranger_to(other));
         strangers.any(|other| {
-            let has_come_and_gone = other.silence() >= DEPLOY && own.has_outlasted(other);
             own.sample.shares_a_source_with(other.sample)
-                && (is_stored || has_come_and_gone || own.has_run_beside(other))
+                && (is_stored || own.has_run_beside(other) || own.has_outlasted(other))
         })
     };
     let witnesses = all.iter().filter(has_seen_stranger);
@@ -275,17 +273,15 @@ impl Version<'_> {
         self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(overlaps_any)
     }
 
-    /// Whether a stranger has left while this version simply went on. That may be a program that only runs now and then, which has
-    /// to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
+    /// Whether the other version has only had short runs, and one of them has ended while a worker of this one went on. That may be
+    /// a job, which has to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
     fn has_outlasted(&self, other: &Self) -> bool {
-        // A worker that started when the other left may have taken its place, as in a rollback.
-        let gone_for = other.silence();
-        let their_ages = other.workers.iter().map(|theirs| theirs.age_of_routes());
-        let least_uptime = their_ages.max().unwrap_or_default().min(gone_for + DEPLOY);
-        let was_there = |own: &&Process| own.silence < gone_for && own.uptime >= least_uptime;
-        self.is_stranger_to(other)
-            && self.sample.shares_a_source_with(other.sample)
-            && self.workers.iter().any(was_there)
+        let is_short = |run: &&Process| run.uptime.saturating_sub(run.silence) < DEPLOY;
+        let has_ended_meanwhile = |run: &&Process| {
+            let mut workers = self.workers.iter();
+            !run.presence.is_live() && workers.any(|own| own.silence < run.silence && run.silence < own.uptime)
+        };
+        other.workers.iter().all(is_short) && other.workers.iter().any(has_ended_meanwhile)
     }
 
     /// Whether it has reported for the time of a deploy since the other left.

@@ -89,7 +89,7 @@ fn p19_a_worker_owes_programs_that_are_away_and_newer_web_processes_but_no_repla
 fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_by_side() {
     let own = |handlers| worker(handlers, Running, 1000, 0);
     let stopped_for_it = |handlers| worker(handlers, Stopped, 5000, 990);
-    let just_stopped = |handlers| worker(handlers, Stopped, 1100, 590);
+    let just_stopped = |handlers| worker(handlers, Stopped, 5000, 590);
     let stopped_for_it_late = |handlers| worker(handlers, Stopped, 5000, 1);
     let cases: [(&str, Vec<Process>, &[i64]); 12] = [
         ("a rewritten handler", vec![own("a:paid"), just_stopped("b:paid")], &[]),
@@ -140,7 +140,10 @@ fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_
 fn p20_a_third_set_of_routes_neither_replaces_a_program_nor_brings_a_replaced_version_back() {
     let live = |handlers, uptime| worker(handlers, Running, uptime, 0);
     let gone = |handlers, uptime, silence| worker(handlers, Stopped, uptime, silence);
-    let cases: [(&str, Vec<Process>, &[i64]); 8] = [
+    let cases: [(&str, Vec<Process>, &[i64]); 11] = [
+        ("a job that starts just before the service", vec![live("a:paid", 100), gone("b:paid", 105, 50)], &[1]),
+        ("a frequent job while the service is stopped", vec![live("b:paid", 10), gone("a:paid", 9000, 60), gone("b:paid", 310, 300)], &[1]),
+        ("a restart during such a job's run", vec![live("a:paid", 50), gone("b:paid", 60, 10), gone("a:paid", 9000, 40), gone("b:paid", 360, 300)], &[1]),
         ("two jobs in a row", vec![live("a:paid x", 9000), gone("b:paid", 300, 200), gone("c:paid", 190, 100)], &[1, 2]),
         ("two jobs that take turns", vec![live("c:paid", 60), gone("b:paid", 4000, 3900)], &[1]),
         ("a job after a program has stopped", vec![live("a:paid x", 9000), gone("b:paid", 8000, 50), live("c:paid", 40)], &[1, 2]),
