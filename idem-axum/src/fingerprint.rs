@@ -4,18 +4,13 @@
 //! the normalized request, its [`Meaning`], are stored with the response, where those releases ignore them. All these
 //! digests are in users' databases, so their format must not change.
 
-use std::collections::BTreeMap;
-
 use axum::extract::OriginalUri;
 use axum::http::{Uri, header, request::Parts, uri::PathAndQuery};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use idem::internal::ContentHash;
 use mime::Mime;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
-
-/// JSON below this depth is compared as text. Each level is parsed again, so this bounds the work and the stack.
-const MAX_JSON_DEPTH: u8 = 16;
 
 /// Returns the parts of a request that must be the same when its key is used again: the method, the path with its
 /// query, and a hash of the body.
@@ -46,28 +41,28 @@ impl Meaning {
     /// its JSON keys in another order. `custom` is what the user's own fingerprint function returned, if there is one.
     pub(crate) fn new(head: &Parts, body: &[u8], custom: Option<&[u8]>) -> Self {
         // Both digests start with the method, the path, and the query with its fields sorted.
-        let mut digest = Digest::default();
-        digest.add(head.method.as_str());
-        digest.add(uri(head).path());
-        digest.add_form(uri(head).query().unwrap_or_default().as_bytes());
+        let mut hash = ContentHash::default();
+        hash.add(head.method.as_str());
+        hash.add(uri(head).path());
+        add_form(&mut hash, uri(head).query().unwrap_or_default().as_bytes());
 
         let custom = custom.map(|content| {
-            let mut digest = digest.clone();
-            digest.add(content);
-            digest.finish()
+            let mut hash = hash.clone();
+            hash.add(content);
+            encode(hash)
         });
 
         // Add the body in normalized form, if it is JSON, a form or multipart.
-        let normalized = digest.clone().with_typed_body(head, body).or_else(|| {
+        let normalized = with_typed_body(hash.clone(), head, body).or_else(|| {
             // The body is in no format that we can normalize, so hash its raw bytes. If there is no query either,
             // return `None`: nothing was normalized, so comparing the exact request is enough.
             uri(head).query()?;
-            digest.add("bytes");
-            digest.add(body);
-            Some(digest)
+            hash.add("bytes");
+            hash.add(body);
+            Some(hash)
         });
 
-        let normalized = normalized.map(Digest::finish);
+        let normalized = normalized.map(encode);
         Self { normalized, custom }
     }
 
@@ -86,92 +81,48 @@ impl Meaning {
     }
 }
 
-/// A SHA-256 of a sequence of parts, each with its length.
-#[derive(Clone, Default)]
-struct Digest(Sha256);
+fn encode(hash: ContentHash) -> String {
+    BASE64_STANDARD.encode(hash.finish())
+}
 
-impl Digest {
-    fn add(&mut self, part: impl AsRef<[u8]>) {
-        self.0.update((part.as_ref().len() as u64).to_be_bytes());
-        self.0.update(part);
+/// Adds the body in normalized form. Returns `None` if the content type is unknown, or the body does not match it.
+fn with_typed_body(mut hash: ContentHash, head: &Parts, body: &[u8]) -> Option<ContentHash> {
+    let kind: Mime = head.headers.get(header::CONTENT_TYPE)?.to_str().ok()?.parse().ok()?;
+    hash.add(kind.essence_str());
+    if kind.type_() == mime::MULTIPART {
+        add_multipart(&mut hash, body, kind.get_param(mime::BOUNDARY)?.as_str());
+        Some(hash)
+    } else if kind.subtype() == mime::WWW_FORM_URLENCODED {
+        add_form(&mut hash, body);
+        Some(hash)
+    } else if kind.suffix().unwrap_or(kind.subtype()) == mime::JSON {
+        hash.with_json(body)
+    } else {
+        None
     }
+}
 
-    fn finish(self) -> String {
-        BASE64_STANDARD.encode(self.0.finalize())
+/// Adds everything but the boundaries.
+fn add_multipart(hash: &mut ContentHash, body: &[u8], boundary: &str) {
+    let body = [b"\r\n", body].concat();
+    let delimiter = format!("\r\n--{boundary}");
+    let mut start = 0;
+    for end in memchr::memmem::find_iter(&body, &delimiter) {
+        hash.add(&body[start..end]);
+        start = end + delimiter.len();
     }
+    hash.add(&body[start..]);
+}
 
-    /// Adds the body in normalized form. Returns `None` if the content type is unknown, or the body does not match it.
-    fn with_typed_body(mut self, head: &Parts, body: &[u8]) -> Option<Self> {
-        let kind: Mime = head.headers.get(header::CONTENT_TYPE)?.to_str().ok()?.parse().ok()?;
-        self.add(kind.essence_str());
-        if kind.type_() == mime::MULTIPART {
-            self.add_multipart(body, kind.get_param(mime::BOUNDARY)?.as_str());
-        } else if kind.subtype() == mime::WWW_FORM_URLENCODED {
-            self.add_form(body);
-        } else if kind.suffix().unwrap_or(kind.subtype()) == mime::JSON {
-            self.add_json(serde_json::from_slice(body).ok()?, 0).ok()?;
-        } else {
-            return None;
-        }
-        Some(self)
-    }
-
-    /// Adds everything but the boundaries.
-    fn add_multipart(&mut self, body: &[u8], boundary: &str) {
-        let body = [b"\r\n", body].concat();
-        let delimiter = format!("\r\n--{boundary}");
-        let mut start = 0;
-        for end in memchr::memmem::find_iter(&body, &delimiter) {
-            self.add(&body[start..end]);
-            start = end + delimiter.len();
-        }
-        self.add(&body[start..]);
-    }
-
-    /// Sorts the fields by name. The elements of a list keep their order, both in `a=2&a=1` and in `a[][y]=2&a[][x]=1`.
-    fn add_form(&mut self, form: &[u8]) {
-        let fields = form.split(|byte| *byte == b'&');
-        let mut fields: Vec<&[u8]> = fields.filter(|field| !field.is_empty()).collect();
-        fields.sort_by_cached_key(|field| {
-            let name = field.split(|byte| *byte == b'=').next().unwrap_or_default();
-            let mut name: Vec<u8> = percent_encoding::percent_decode(name).collect();
-            name.truncate(memchr::memmem::find(&name, b"[]").unwrap_or(name.len()));
-            name
-        });
-        self.add(fields.join(&b'&'));
-    }
-
-    /// Adds a JSON value with its objects' keys sorted. Numbers are hashed as text, because parsing them as floats
-    /// could make two long amounts equal.
-    fn add_json(&mut self, value: &RawValue, depth: u8) -> serde_json::Result<()> {
-        let text = value.get();
-        if depth >= MAX_JSON_DEPTH {
-            self.add(text);
-            return Ok(());
-        }
-
-        match text.bytes().next() {
-            Some(b'{') => {
-                let members: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
-                self.add(format!("object of {}", members.len()));
-                for (name, member) in members {
-                    self.add(name);
-                    self.add_json(member, depth + 1)?;
-                }
-            }
-            Some(b'[') => {
-                let elements: Vec<&RawValue> = serde_json::from_str(text)?;
-                self.add(format!("array of {}", elements.len()));
-                for element in elements {
-                    self.add_json(element, depth + 1)?;
-                }
-            }
-            Some(b'"') => {
-                self.add("string");
-                self.add(serde_json::from_str::<String>(text)?);
-            }
-            _ => self.add(text),
-        }
-        Ok(())
-    }
+/// Sorts the fields by name. The elements of a list keep their order, both in `a=2&a=1` and in `a[][y]=2&a[][x]=1`.
+fn add_form(hash: &mut ContentHash, form: &[u8]) {
+    let fields = form.split(|byte| *byte == b'&');
+    let mut fields: Vec<&[u8]> = fields.filter(|field| !field.is_empty()).collect();
+    fields.sort_by_cached_key(|field| {
+        let name = field.split(|byte| *byte == b'=').next().unwrap_or_default();
+        let mut name: Vec<u8> = percent_encoding::percent_decode(name).collect();
+        name.truncate(memchr::memmem::find(&name, b"[]").unwrap_or(name.len()));
+        name
+    });
+    hash.add(fields.join(&b'&'));
 }

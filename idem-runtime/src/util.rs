@@ -6,6 +6,8 @@
 #[doc(hidden)]
 pub mod backoff;
 pub(crate) mod codes;
+#[cfg(feature = "fingerprint")]
+pub(crate) mod content_hash;
 pub(crate) mod copies;
 #[doc(hidden)]
 pub mod decode;

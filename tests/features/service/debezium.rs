@@ -64,6 +64,27 @@ async fn p18_each_row_of_a_snapshot_takes_effect_once() {
 }
 
 #[tokio::test]
+async fn p17_a_row_that_comes_again_in_other_formatting_is_a_duplicate() {
+    let test = Test::new().await;
+    let rows = [
+        r#"{"row":0,"city":"Köln"}"#,
+        r#"{ "city": "K\u00f6ln", "row": 0 }"#,
+        r#"{"row":1,"amount":[100000000000000000001]}"#,
+        r#"{"amount": [ 100000000000000000001 ], "row": 1}"#,
+        // Only a float would take this for the same amount.
+        r#"{"row":1,"amount":[100000000000000000002]}"#,
+    ];
+    for data in rows {
+        let attributes =
+            format!(r#""specversion":"1.0","source":"/debezium/postgresql/shop","id":"{ID}","type":"Row""#);
+        test.send("queue", "", &format!(r#"{{{attributes},"data":{data}}}"#));
+    }
+    test.settle(routes(&test, true)).await;
+    assert_eq!(test.sorted_effects().await, ["row 0", "row 1", "row 1"]);
+    assert_eq!(test.letters().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_has_claimed_the_id() {
     for (failing, has_inbox) in [("row 0", true), ("row 1", true), ("row 0", false), ("row 1", false)] {
         let test = Test::new().await;

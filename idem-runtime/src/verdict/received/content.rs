@@ -2,20 +2,25 @@
 
 use std::error::Error as StdError;
 
-use sha2::{Digest as _, Sha256};
-
 use crate::error::Error;
 use crate::error::letter::LetterError;
 use crate::message::fingerprint::Digest;
+use crate::util::content_hash::ContentHash;
 use crate::verdict::received::Received;
 
 #[doc(hidden)]
 impl Received {
     /// Gives the message this content as its fingerprint, unless its handler has one or a version. Returns the content's hash, which
-    /// goes into keys, and so must never change.
+    /// goes into keys, and so must never change. The formatting of JSON makes no difference.
     #[must_use]
     pub fn compare_content(&self, content: &[u8]) -> String {
-        let hash = hex::encode(&Sha256::digest(content)[..16]);
+        let hash = ContentHash::default().with_json(content).unwrap_or_else(|| {
+            let mut hash = ContentHash::default();
+            hash.add("bytes");
+            hash.add(content);
+            hash
+        });
+        let hash = hex::encode(&hash.finish()[..16]);
         self.trail().content = Digest::compute(&hash).ok();
         hash
     }
