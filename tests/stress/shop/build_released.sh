@@ -8,7 +8,8 @@ last=$(ls tests/compat/api/releases)
 tree=$target/released/$last
 mkdir -p "$tree"
 git archive "$last" | tar -x -C "$tree"
-# Replace the release's profile with today's, or its dependencies would be compiled again.
+# Replace the release's compiler, which may not be installed, and its profile, or its dependencies would be compiled again.
+cp rust-toolchain.toml "$tree"
 sed -i '/^\[profile\./,$d' "$tree/Cargo.toml"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$tree/Cargo.toml"
 cd "$tree"
