@@ -10,7 +10,7 @@
 //! connection to a server that is gone is replaced as quickly as ever.
 //!
 //! A pooler whose sessions are all stuck lets the question wait, but so does one whose sessions are on a server that is gone. Only
-//! closing a connection helps in the second case, so one is closed at ever longer intervals.
+//! closing a connection helps in the second case, so one is closed whenever a question has timed out.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,6 +33,10 @@ const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// How often the server is asked again while connections keep their places.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest wait for an answer. It bounds both how fast sessions pile up behind a full pooler, and how long a pool
+/// takes to notice that the pooler has a new server.
+const MOST_PATIENCE: Duration = SILENCE.saturating_mul(3);
 
 /// The connections that one pool has abandoned.
 #[derive(Default)]
@@ -97,8 +101,8 @@ impl Abandoned {
 
             // The statement of each abandoned connection began before the last of them was closed.
             let age = self.closed.lock().last().map_or_default(Instant::elapsed);
-            // This connection has already waited for the earlier ones' questions, so the patience doubles with each.
-            let patience = SILENCE + queued_at.elapsed();
+            // This connection has already waited for the earlier ones' questions, so the patience grows with each.
+            let patience = MOST_PATIENCE.min(SILENCE + queued_at.elapsed());
             let stuck = erased(count_stuck(pool, age, patience)).await;
             let mut closed = self.closed.lock();
             let ended = match stuck {

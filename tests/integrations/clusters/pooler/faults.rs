@@ -40,10 +40,11 @@ async fn p5_a_cancelled_delivery_leaves_no_transaction_or_setting_in_the_pooled_
     setup.assert_clean().await;
 }
 
+const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE relation = 'idem_inbox'::regclass AND NOT granted";
+
 /// The pooler replaces the session of each client that leaves, and has none left for asking how many are stuck.
 #[tokio::test]
 async fn p16_behind_a_full_pooler_a_pool_abandons_its_stuck_connections_only_one_by_one() {
-    const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE relation = 'idem_inbox'::regclass AND NOT granted";
     let setup = Setup::with_sessions(2).await;
     Queue::new(&setup.direct, "billing").migrate().await.unwrap();
     let mut locker = setup.direct.acquire().await.unwrap().detach();
@@ -67,6 +68,39 @@ async fn p16_behind_a_full_pooler_a_pool_abandons_its_stuck_connections_only_one
     until("a free place", async || clients.size() < 2).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(clients.size(), 1);
+}
+
+/// The server may have been replaced meanwhile, which the pool only finds out by closing a connection. It closes nine in
+/// about two minutes. With intervals that keep growing, that would take four, which is longer than `until` waits.
+#[tokio::test]
+async fn p16_behind_a_full_pooler_a_pool_keeps_closing_connections_however_long_the_stall_has_lasted() {
+    const CONNECTIONS: u32 = 8;
+    let setup = Setup::with_sessions(CONNECTIONS).await;
+    Queue::new(&setup.direct, "billing").migrate().await.unwrap();
+    let mut locker = setup.direct.acquire().await.unwrap().detach();
+    let lock = sqlx::raw_sql("BEGIN; LOCK idem_inbox");
+    lock.execute(&mut locker).await.unwrap();
+
+    let clients = setup.clients(CONNECTIONS).await;
+    Queue::trust_pool(&clients);
+    let queue = Queue::new(&clients, "billing").without_notifications();
+    let traffic = async {
+        loop {
+            let rows = [NewRow::message("billing", "m", Event::new("paid", &1)).unwrap()];
+            tokio::time::timeout(Duration::from_millis(200), queue.put(&rows))
+                .await
+                .ok();
+        }
+    };
+    // Each connection that is closed leaves a session behind. The pool closes its first eight at once, and holds eight more.
+    let has_closed_more = async || {
+        let waiting = sqlx::query_scalar::<_, i64>(WAITING).fetch_one(&setup.direct);
+        waiting.await.unwrap() >= i64::from(2 * CONNECTIONS + 9)
+    };
+    tokio::select! {
+        () = traffic => {}
+        () = until("nine more closed connections", has_closed_more) => {}
+    }
 }
 
 #[tokio::test]
