@@ -37,7 +37,7 @@ pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
         "UPDATE idem_dead_letters SET headers = {headers} WHERE consumer = {} AND {column} = {} AND NOT ({})",
         sql.literal(consumer),
         sql.literal(key),
-        (sql.headers.contains)("headers", &format!("'{WENT_ON}'")),
+        sql.headers.contains("headers", &format!("'{WENT_ON}'")),
     )
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
 /// expression `value`.
 pub(crate) fn has_header(sql: &Syntax, name: &str, value: &str) -> String {
     let header = (sql.headers.header)(&format!("'{}:{name}'", name.len()), value);
-    (sql.headers.contains)("headers", &header)
+    sql.headers.contains("headers", &header)
 }
 
 /// The condition that the dead letter has no key, and that its message's id is the value of the SQL expression `id`.
@@ -59,7 +59,7 @@ pub(crate) fn has_id(sql: &Syntax, id: &str) -> String {
 /// The condition that a replay has got past the handler that stored the dead letter, so that only other handlers
 /// remain.
 pub(crate) fn is_passed(sql: &Syntax) -> String {
-    (sql.headers.contains)("headers", &format!("'{PROGRESS}0:'"))
+    sql.headers.contains("headers", &format!("'{PROGRESS}0:'"))
 }
 
 /// The columns of a dead letter that match `(consumer, message_id)` in `idem_effects`, for the effects of the handler

@@ -18,8 +18,17 @@ pub trait SideQueries {
 pub struct HeaderSql {
     /// Returns an expression for the column with this text appended.
     pub(crate) append: fn(text: &str) -> String,
-    /// The condition that these bytes, which may be those of another column, contain this text.
-    pub(crate) contains: fn(bytes: &str, text: &str) -> String,
+    /// The bytes of a text.
+    pub(crate) encode: fn(text: &str) -> String,
+    /// Where a part first occurs in these bytes, which may be those of another column. It counts from 1, and is 0 if there is none.
+    pub(crate) position: fn(bytes: &str, part: &str) -> String,
     /// A header as text: its encoded name, the length of its value in bytes, a colon, and the value.
     pub(crate) header: fn(name: &str, value: &str) -> String,
+}
+
+impl HeaderSql {
+    /// The condition that these bytes contain this text.
+    pub(crate) fn contains(&self, bytes: &str, text: &str) -> String {
+        format!("{} > 0", (self.position)(bytes, &(self.encode)(text)))
+    }
 }

@@ -9,15 +9,14 @@ use crate::backend::side_queries::HeaderSql;
 use crate::backend::statement::storable;
 #[cfg(feature = "outbox")]
 use crate::backend::statement::{Columns, Statement, Value};
-use crate::message::fingerprint;
 
 /// How one database spells what the portable statements need.
 #[derive(Debug)]
 pub struct Syntax {
     /// Quotes text that has no NUL.
     pub(crate) quote: fn(&str) -> String,
-    /// Writes a fingerprint as a constant.
-    pub(crate) fingerprint: fn(&fingerprint::Bytes) -> String,
+    /// Writes bytes as a constant.
+    pub(crate) bytes: fn(&[u8]) -> String,
     /// The database's clock, in milliseconds since 1970.
     pub(crate) now: &'static str,
     /// A short expression for the idle poll, whose time is between its statement's start and a second after `now`.

@@ -5,7 +5,8 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 impl SideQueries for sqlx::MySql {
     const HEADERS: HeaderSql = HeaderSql {
         append: |text| format!("concat(headers, CAST({text} AS binary))"),
-        contains: |bytes, text| format!("instr({bytes}, CAST({text} AS binary)) > 0"),
+        encode: |text| format!("CAST({text} AS binary)"),
+        position: |bytes, part| format!("instr({bytes}, {part})"),
         header: |name, value| format!("concat({name}, length({value}), ':', {value})"),
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> = None;

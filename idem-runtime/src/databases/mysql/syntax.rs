@@ -16,7 +16,7 @@ use crate::databases::mysql::send::send;
 impl Query for MySql {
     const SYNTAX: &Syntax = &Syntax {
         quote: |text| constant(text.as_bytes()),
-        fingerprint: |bytes| constant(bytes),
+        bytes: constant,
         now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) DIV 1000)",
         #[cfg(feature = "outbox")]
         soon: "UNIX_TIMESTAMP()*1000+999",

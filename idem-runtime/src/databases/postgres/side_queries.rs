@@ -5,7 +5,8 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 impl SideQueries for sqlx::Postgres {
     const HEADERS: HeaderSql = HeaderSql {
         append: |text| format!("headers || convert_to({text}, 'UTF8')"),
-        contains: |bytes, text| format!("position(convert_to({text}, 'UTF8') IN {bytes}) > 0"),
+        encode: |text| format!("convert_to({text}, 'UTF8')"),
+        position: |bytes, part| format!("position({part} IN {bytes})"),
         header: |name, value| format!("{name} || octet_length({value}) || ':' || {value}"),
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> =

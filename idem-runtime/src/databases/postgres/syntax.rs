@@ -17,7 +17,7 @@ use crate::databases::postgres::send::send;
 impl Query for Postgres {
     const SYNTAX: &Syntax = &Syntax {
         quote,
-        fingerprint: |bytes| format!("decode('{}', 'hex')", hex::encode(bytes)),
+        bytes: |bytes| format!("decode('{}', 'hex')", hex::encode(bytes)),
         now: "floor(date_part('epoch', clock_timestamp()) * 1000)::int8",
         #[cfg(feature = "outbox")]
         soon: "(date_part('epoch',now())*1000)::int8+1",

@@ -5,7 +5,8 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 impl SideQueries for sqlx::Sqlite {
     const HEADERS: HeaderSql = HeaderSql {
         append: |text| format!("CAST(headers || {text} AS blob)"),
-        contains: |bytes, text| format!("instr({bytes}, CAST({text} AS blob)) > 0"),
+        encode: |text| format!("CAST({text} AS blob)"),
+        position: |bytes, part| format!("instr({bytes}, {part})"),
         header: |name, value| format!("{name} || length(CAST({value} AS blob)) || ':' || {value}"),
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> = None;

@@ -15,7 +15,7 @@ use crate::databases::sqlite::send::send;
 impl Query for Sqlite {
     const SYNTAX: &Syntax = &Syntax {
         quote: |text| format!("'{}'", text.replace('\'', "''")),
-        fingerprint: |bytes| format!("x'{}'", hex::encode(bytes)),
+        bytes: |bytes| format!("x'{}'", hex::encode(bytes)),
         now: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",
         #[cfg(feature = "outbox")]
         soon: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",

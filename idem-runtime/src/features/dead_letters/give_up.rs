@@ -176,7 +176,7 @@ impl<'a> GiveUp<'a> {
 
             // Look for that handler's claim. It does not count if it marks a dead letter (its result starts with `!`),
             // or has another fingerprint. Without a fingerprint to compare, the column is compared with itself.
-            let fingerprint = fingerprint.as_ref().map_or("fingerprint".to_owned(), sql.fingerprint);
+            let fingerprint = fingerprint.map_or("fingerprint".to_owned(), |bytes| (sql.bytes)(&bytes));
             let select = format!(
                 "SELECT 1 FROM processed_messages WHERE {} AND (result IS NULL OR result NOT LIKE '!%') \
                  AND (fingerprint IS NULL OR fingerprint = {fingerprint})",

@@ -74,7 +74,7 @@ impl RequestKeys {
             sql.literal(&self.consumer),
             sql.literal(&self.reservation()),
             sql.timestamp,
-            (sql.fingerprint)(content),
+            (sql.bytes)(content),
             sql.no_table,
             (sql.or_update)("consumer, message_id"),
         )
@@ -120,7 +120,7 @@ impl RequestKeys {
 
     pub(super) fn end_reservation(&self, content: &fingerprint::Bytes) -> String {
         let row = self.row(&self.reservation());
-        let content = (self.sql.fingerprint)(content);
+        let content = (self.sql.bytes)(content);
         format!("DELETE FROM processed_messages WHERE {row} AND fingerprint = {content} AND result IS NULL")
     }
 

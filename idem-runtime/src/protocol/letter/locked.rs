@@ -168,7 +168,7 @@ impl LockedClaim {
             sql.literal(consumer),
             sql.literal(key),
             sql.timestamp,
-            or_null(fingerprint.map(|digest| (sql.fingerprint)(&digest.bytes))),
+            or_null(fingerprint.map(|digest| (sql.bytes)(&digest.bytes))),
             (sql.or_update)("consumer, message_id"),
         );
         DB::query(conn, insert).await?;

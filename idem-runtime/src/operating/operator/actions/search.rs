@@ -98,6 +98,6 @@ fn or_within(sql: &Syntax, scope: Scope, condition: String, text: &str, columns:
     }
     columns.iter().fold(condition, |condition, column| {
         let start = format!("substr({column}, 1, {})", Mentions::BYTES);
-        format!("{condition} OR {}", (sql.headers.contains)(&start, text))
+        format!("{condition} OR {}", sql.headers.contains(&start, text))
     })
 }

@@ -325,8 +325,11 @@ impl<DB: Backend> Actions<DB> {
     pub(crate) async fn ordered_among(&self, filter: &Filter) -> Result<Vec<i64>, ActionError> {
         // Each header's name and value are stored after their lengths, so `0:` is an empty value.
         let has_header = |name: &str| {
-            let contains =
-                |rest: &str| (DB::SYNTAX.headers.contains)("headers", &format!("'{}:{name}{rest}'", name.len()));
+            let contains = |rest: &str| {
+                DB::SYNTAX
+                    .headers
+                    .contains("headers", &format!("'{}:{name}{rest}'", name.len()))
+            };
             format!("({} AND NOT ({}))", contains(""), contains("0:"))
         };
         let query = format!(
