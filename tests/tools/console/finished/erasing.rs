@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use idem::error::Marked;
 use idem::prelude::*;
 use idem_consume::testing::InMemory;
 use idem_tests::consuming::until;
@@ -198,6 +199,85 @@ async fn erasing_a_message_leaves_its_events_events_and_those_of_a_message_whose
 
     let erased = shop.json("erase alice --yes").await;
     assert_eq!(erased["erased"], json!({ "finished message": 2 }));
+}
+
+/// A product, its version and its stock, which must not be negative.
+type Stock = (String, i64, i64);
+
+#[idempotent(key = "stock.0", version = "stock.1", consumer = "stock")]
+async fn count_stock(tx: &mut Tx<Db>, Json(stock): Json<Stock>) -> anyhow::Result<()> {
+    if stock.2 < 0 {
+        return Err(Marked::permanent("there is not enough").into());
+    }
+    tx.publish(Event::new("placed", &stock))?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn erasing_a_message_leaves_the_dead_letter_of_another_with_the_same_handlers_key() {
+    let shop = Shop::new().await;
+    let broker = InMemory::new();
+    let service = shop.keeping().on("counted", count_stock).ignore("placed");
+    let service = service.broker(broker.clone(), Id::Producer);
+    shop.run(service, async || {
+        broker.publish_to("counted", "ann", &[], r#"["tea", 1, 5]"#);
+        until("the event", async || shop.count(PAYLOADS).await == 2).await;
+        broker.publish_to("counted", "bob", &[], r#"["tea", 2, -1]"#);
+        until("the dead letter", async || shop.count(PAYLOADS).await == 3).await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let refused = shop.idem("erase bob --yes").await;
+    refused.fails(1, &["unfinished", "dead letter 1 of `stock`"]);
+    shop.idem("erase ann --dry-run").await.done();
+    shop.execute("UPDATE idem_dead_letters SET state = 'archived'").await;
+    shop.idem("erase ann --yes").await.done();
+    assert_eq!(shop.count("idem_dead_letters").await, 1);
+    let erased = shop.json("erase bob --yes").await;
+    assert_eq!(erased["erased"]["archived letter"], 1);
+}
+
+#[tokio::test]
+async fn erasing_a_message_leaves_the_events_of_messages_that_share_its_handlers_key_but_were_not_kept() {
+    let shop = Shop::new().await;
+    let broker = InMemory::new();
+    let service = shop.keeping().on("counted", count_stock).on("paid", check_address);
+    let service = service.ignore("placed").broker(broker.clone(), Id::Producer);
+    shop.run(service, async || {
+        // These direct calls publish events whose causes are `tea` and `1001`.
+        let counted = count_stock(&shop.pool, Json(("tea".to_owned(), 1, 5))).await;
+        let placed = place(&shop.pool, MessageId("1001".to_owned()), Json(String::new())).await;
+        assert!(counted.unwrap().is_processed() && placed.unwrap().is_processed());
+        broker.publish_to("counted", "m-1", &[], r#"["tea", 2, 4]"#);
+        broker.publish_to("paid", "m-2", &[], r#""1001""#);
+        until("the events", async || shop.count(PAYLOADS).await == 6).await;
+        shop.drain().await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let erased = shop.json("erase m-1 m-2 --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 2 }));
+}
+
+#[tokio::test]
+async fn the_events_of_messages_are_found_whatever_the_lengths_and_characters_of_their_ids() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("paid", place).ignore("placed");
+    let publisher = Inbox::new(&shop.pool, "shop").topics_or(&["placed"], InMemory::new());
+    let relay = idem::Outbox::new(&shop.pool).relay(publisher).keep_sent(DAY);
+    shop.run(service.relay(relay), async || {
+        shop.send("paid", ["7/a", "7/Köln", "7/\"a\"", "7/A", "77/a", "8/Köln"], "Elm St")
+            .await;
+        until("the events", async || shop.count(PAYLOADS).await == 12).await;
+        shop.drain().await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+    })
+    .await;
+
+    let erased = shop.json("erase 7 --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 8, "sent event": 4 }));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Erases the data of finished messages. Their claims stay, so that the messages do not run again.
 
+mod headers;
 mod kept;
 mod places;
 

@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::letters::{has_header, has_id};
-use crate::backend::syntax::{Syntax, any_of, one_of};
+use crate::backend::letters::{ID_HEADER, has_header};
+use crate::backend::syntax::{Syntax, one_of};
 use crate::error::Error;
 use crate::event::headers::{CAUSATION_ID, EVENT_KEY, MESSAGE_ID, from_key};
-use crate::features::dead_letters::queries::select;
+use crate::features::dead_letters::queries::{consumers_in, select};
 use crate::features::finished::call::CallOutcome;
 use crate::features::finished::entry::{Finished, FinishedCall};
 use crate::features::finished::row::hash_of_key;
 use crate::features::finished::table::FinishedMessages;
+use crate::message::tombstone::PINNED;
+use crate::operating::operator::actions::erase::headers::has_header_among;
 use crate::protocol::letter::progress::decode_headers;
 use crate::util::decode;
 
@@ -62,8 +64,8 @@ impl KeptMessages {
         kept.causes.extend(kept.keys_as_causes(pool).await?);
 
         // No index has the causation id, so this reads the whole table. The events of those events may concern anybody.
-        let conditions: Vec<String> = kept.causes(keys).iter().map(|id| is_caused_by(sql, id)).collect();
-        let query = format!("{DIGESTS} is_whole = 1 AND {}", any_of(&conditions));
+        let is_caused = has_header_among(sql, CAUSATION_ID, kept.causes(keys).into_iter().map(from_key));
+        let query = format!("{DIGESTS} is_whole = 1 AND {is_caused}");
         let mut caused = select(pool, &query, |row| row.text(0)).await?;
         caused.retain(|digest| !digests.contains(digest));
         kept.messages
@@ -89,15 +91,52 @@ impl KeptMessages {
         let messages = messages.filter(|message| without_id.contains(&message.digest));
         let calls = messages.flat_map(own_calls);
         let mut keys: BTreeSet<String> = calls.flat_map(|call| call.keys.clone()).collect();
+        if keys.is_empty() {
+            return Ok(keys);
+        }
+
+        let has_key = one_of("message_id", keys.iter().map(|key| sql.literal(key)));
         let query = format!(
-            "SELECT message_id FROM idem_finished WHERE {} AND NOT ({digests}) AND outcome <> '{}'",
-            one_of("message_id", keys.iter().map(|key| sql.literal(key))),
+            "SELECT message_id FROM idem_finished WHERE {has_key} AND NOT ({digests}) AND outcome <> '{}'",
             CallOutcome::Skipped.name()
         );
-        for shared in select(pool, &query, |row| row.text(0)).await? {
-            keys.remove(&shared);
+        let mut shared = select(pool, &query, |row| row.text(0)).await?;
+        shared.extend(self.claimed_by_others(pool, &has_key).await?);
+        for key in shared {
+            keys.remove(&key);
         }
         Ok(keys)
+    }
+
+    /// Returns the keys that meet the condition, and whose claims also stand for messages that may not have been kept: another
+    /// handler's, or an aggregate's other versions.
+    async fn claimed_by_others<DB: Backend>(&self, pool: &Pool<DB>, has_key: &str) -> Result<Vec<String>, Error> {
+        let consumers = consumers_in(pool, "processed_messages").await?;
+        let query = format!(
+            "SELECT consumer, message_id, CASE WHEN version <> {PINNED} THEN 1 ELSE 0 END \
+             FROM processed_messages WHERE {} AND {has_key}",
+            one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.literal(name)))
+        );
+        let claims = select(pool, &query, |row| {
+            Ok((row.text(0)?, row.text(1)?, row.number(2)? == 1))
+        })
+        .await?;
+
+        let mut own = BTreeSet::new();
+        for call in self.calls() {
+            own.extend(call.keys.iter().map(|key| (&call.handler, key)));
+        }
+        let mut keys = Vec::new();
+        for (consumer, key, has_version) in &claims {
+            if *has_version || !own.contains(&(consumer, key)) {
+                keys.push(key.clone());
+            }
+        }
+        Ok(keys)
+    }
+
+    fn calls(&self) -> impl Iterator<Item = &FinishedCall> {
+        self.messages.iter().flat_map(|message| &message.calls)
     }
 
     /// Returns the causation ids of the messages' events: the keys, and those of the messages that have them.
@@ -132,11 +171,22 @@ impl KeptMessages {
         keys.map(|key| has_header(sql, EVENT_KEY, &sql.literal(key)))
     }
 
-    /// Builds SQL conditions for the messages' dead letters that have no key.
-    pub(super) fn keyless_letters(&self, sql: &Syntax) -> impl Iterator<Item = String> {
-        let messages = self.messages.iter();
-        let messages = messages.filter(|message| message.may_be_dead() && !message.id.is_empty());
-        messages.map(|message| has_id(sql, &sql.literal(&message.id)))
+    /// Builds the SQL condition for the messages' dead letters. It goes by their ids, because other messages may share a
+    /// handler's key, as the versions of an aggregate do.
+    pub(super) fn letters(&self, sql: &Syntax) -> String {
+        let has_id = has_header_among(sql, ID_HEADER, self.ids());
+        format!("(message_id IS NULL OR {}) AND {has_id}", self.has_handler(sql))
+    }
+
+    /// Builds the same condition for their last errors.
+    pub(super) fn errors(&self, sql: &Syntax) -> String {
+        let has_id = one_of("received_id", self.ids().map(|id| sql.literal(id)));
+        format!("{} AND {has_id}", self.has_handler(sql))
+    }
+
+    fn has_handler(&self, sql: &Syntax) -> String {
+        let handlers: BTreeSet<&str> = self.calls().map(|call| call.handler.as_str()).collect();
+        one_of("consumer", handlers.iter().map(|name| sql.literal(name)))
     }
 }
 

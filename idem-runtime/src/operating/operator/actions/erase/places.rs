@@ -15,6 +15,7 @@ use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, selec
 use crate::features::effects::table::Ledger;
 use crate::features::finished::row::hash_of_key;
 use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::erase::headers::has_json_header_among;
 use crate::operating::operator::actions::erase::kept::{KeptMessages, is_caused_by};
 use crate::protocol::autonomous;
 
@@ -124,14 +125,19 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             Some(consumer) => vec![consumer.to_owned()],
             None => consumers_in(self.pool, table).await?,
         };
-        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.literal(text)));
-        let mut rows = among("message_id", &self.stored);
+        let mut rows = among::<DB>("message_id", &self.stored);
         // The consumers are only listed so that the index can be used. If the list may be truncated, leave it out,
         // because the erasure would otherwise miss rows.
         if consumers.len() < MOST_CONSUMERS {
-            rows = format!("{} AND {rows}", among("consumer", &consumers));
+            rows = format!("{} AND {rows}", among::<DB>("consumer", &consumers));
         }
-        Ok(Some(self.or_handlers_keys(rows, |keys| among("message_id", keys))))
+        Ok(Some(rows))
+    }
+
+    /// Like [`rows_in`](Self::rows_in), but with the rows under each handler's own keys for the kept messages.
+    async fn all_rows_in(&self, table: &str) -> Result<Option<String>, Error> {
+        let rows = self.rows_in(table).await?;
+        Ok(rows.map(|rows| self.or_handlers_keys(rows, |keys| among::<DB>("message_id", keys))))
     }
 
     /// Widens an SQL condition to the rows under each handler's own keys for the kept messages.
@@ -149,11 +155,6 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
         format!("({})", conditions.join(" OR "))
     }
 
-    /// Builds the SQL condition for the messages' dead letters or history records, by their keys and business keys.
-    fn has_key(&self) -> String {
-        self.or_handlers_keys(Actions::<DB>::has_key(&self.stored), Actions::<DB>::has_key)
-    }
-
     /// Restricts an SQL condition to the erasure's consumer, if it has one. It also adds `id > 0`, because MySQL with
     /// `sql_safe_updates` requires a condition on a key column.
     fn restrict_to_consumer(&self, condition: &str) -> String {
@@ -164,21 +165,19 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
     }
 }
 
+fn among<DB: Backend>(column: &str, texts: &[String]) -> String {
+    one_of(column, texts.iter().map(|text| DB::SYNTAX.literal(text)))
+}
+
 /// Builds the SQL condition for the events that have one of the keys as their key or their id, or that have one of these
 /// causation ids.
 fn events<'a>(sql: &Syntax, keys: &[&str], causes: impl IntoIterator<Item = &'a str>) -> String {
     let ids = keys.iter().filter_map(|key| key.parse::<EventId>().ok());
-    let mut conditions = vec![
+    let conditions = [
         one_of("id", ids.map(|id| format!("'{id}'"))),
         one_of("aggregateid", keys.iter().map(|key| sql.literal(key))),
+        has_json_header_among(sql, CAUSATION_ID, causes.into_iter().map(from_key)),
     ];
-    for cause in causes {
-        let header = sql.literal(&format!(
-            "\"{CAUSATION_ID}\":{}",
-            serde_json::Value::from(from_key(cause))
-        ));
-        conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
-    }
     format!("{} AND position > 0", any_of(&conditions))
 }
 
@@ -218,7 +217,8 @@ impl Search {
 
         // Keep the records of operators' changes, but clear the payloads in them.
         if wanted.exists("idem_history").await? {
-            let records = wanted.restrict_to_consumer(&wanted.has_key());
+            let has_key = Actions::<DB>::has_key;
+            let records = wanted.restrict_to_consumer(&wanted.or_handlers_keys(has_key(&wanted.stored), has_key));
             let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
             search.add(
                 "history record",
@@ -247,7 +247,7 @@ impl Search {
             ("day's stored result", "processed_messages_by_day"),
             ("archived result", "processed_messages_archive"),
         ] {
-            if let Some(rows) = wanted.rows_in(table).await? {
+            if let Some(rows) = wanted.all_rows_in(table).await? {
                 // Keep a result that starts with `!`: it is no user data, but the tombstone that marks a dead-lettered
                 // or discarded message.
                 self.add(
@@ -265,7 +265,8 @@ impl Search {
             let consumer = wanted
                 .consumer
                 .map(|name| format!(" AND consumer = {}", DB::SYNTAX.literal(name)));
-            let condition = format!("({rows} OR {ids}{})", consumer.unwrap_or_default());
+            let kept = wanted.kept.errors(DB::SYNTAX);
+            let condition = format!("({rows} OR ({ids} OR {kept}){})", consumer.unwrap_or_default());
             self.add("last error", "idem_errors", condition, None);
         }
         if let Some(rows) = wanted.rows_in("idem_attempts").await? {
@@ -292,8 +293,9 @@ impl Search {
             .keys
             .iter()
             .map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.literal(key)));
-        let mut conditions: Vec<String> = ids.chain([wanted.has_key()]).collect();
-        conditions.extend(wanted.kept.keyless_letters(DB::SYNTAX));
+        let mut conditions: Vec<String> = ids.collect();
+        conditions.push(Actions::<DB>::has_key(&wanted.stored));
+        conditions.push(wanted.kept.letters(DB::SYNTAX));
         conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
         let letters = wanted.restrict_to_consumer(&any_of(&conditions));
 
@@ -325,7 +327,7 @@ impl Search {
     async fn effects<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         const HAS_DATA: &str = "(request IS NOT NULL OR result IS NOT NULL)";
         const NO_DATA: &str = "request = NULL, result = NULL";
-        if let Some(rows) = wanted.rows_in("idem_effects").await? {
+        if let Some(rows) = wanted.all_rows_in("idem_effects").await? {
             // This is the SQL expression for an effect's status.
             let status = Ledger::new(wanted.pool).status().await?;
             self.lock = Some(format!(
@@ -347,7 +349,7 @@ impl Search {
             let condition = format!("{rows} AND {HAS_DATA} AND (owner = 0 OR ends_at <= {})", DB::SYNTAX.now);
             self.add("effect", "idem_effects", condition, Some(&assignments));
         }
-        if let Some(rows) = wanted.rows_in("idem_effects_archive").await? {
+        if let Some(rows) = wanted.all_rows_in("idem_effects_archive").await? {
             self.add(
                 "archived effect",
                 "idem_effects_archive",
