@@ -9,6 +9,7 @@
 //!
 //! Each worker keeps this evidence in its report. Later versions inherit it, so it outlasts the rows that it came from.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -124,8 +125,9 @@ impl<'p> Programs<'p> {
     }
 
     fn likeness(&self, survivor: &Process, gone: &Process) -> Likeness {
+        let takes_any_place = survivor.report.waives_shared_source && survivor.shares_a_source_with(gone);
         match (self.version(survivor), self.version(gone)) {
-            (Some(_), Some(_)) if survivor.report.waives_shared_source => Likeness::Close,
+            (Some(_), Some(_)) if takes_any_place => Likeness::Close,
             (Some(survivor), Some(gone)) if !survivor.is_stranger_to(gone) => survivor.likeness_of_routes(gone),
             (Some(survivor), Some(gone)) if self.may_be_rewrite(survivor, gone) => survivor.likeness_of_types(gone),
             // A service has one kind of web process.
@@ -139,6 +141,7 @@ impl<'p> Programs<'p> {
         let is_in_time = |age: Duration| age.abs_diff(gone.silence()) < DEPLOY;
         let mut workers = survivor.workers.iter();
         workers.any(|worker| is_in_time(worker.uptime) || is_in_time(worker.age_of_routes()))
+            && !survivor.differs(gone)
             && !self.with_strangers.contains(&*gone.sample.service)
     }
 
@@ -219,8 +222,8 @@ fn services_with_strangers<'p>(all: &[Version<'p>]) -> BTreeSet<&'p str> {
         let is_stored = workers.any(|worker| worker.report.evidence.has_strangers);
         let mut strangers = own.in_its_service(all).filter(|other| own.is_stranger_to(other));
         strangers.any(|other| {
-            own.sample.shares_a_source_with(other.sample)
-                && (is_stored || own.has_run_beside(other) || own.has_outlasted(other))
+            let is_job = || own.has_outlasted(other, all) || own.takes_turns_with(other);
+            own.sample.shares_a_source_with(other.sample) && (is_stored || own.has_run_beside(other) || is_job())
         })
     };
     let witnesses = all.iter().filter(has_seen_stranger);
@@ -273,15 +276,31 @@ impl Version<'_> {
         self.sample.shares_a_source_with(other.sample) && self.workers.iter().any(overlaps_any)
     }
 
-    /// Whether the other version has only had short runs, and one of them has ended while a worker of this one went on. That may be
-    /// a job, which has to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
-    fn has_outlasted(&self, other: &Self) -> bool {
-        let is_short = |run: &&Process| run.uptime.saturating_sub(run.silence) < DEPLOY;
+    /// Whether a stranger has never run for long without this program, and has ended a run while a worker of this version went on.
+    /// That may be a job, which has to get its messages. A script or an aborted rewrite looks the same, and needs a dismissal.
+    fn has_outlasted(&self, other: &Self, all: &[Version<'_>]) -> bool {
+        let is_own = |version: &&Version<'_>| !version.is_stranger_to(self) && version.is_stranger_to(other);
+        let program = self.in_its_service(all).filter(is_own);
+        let company: Vec<&Process> = program.flat_map(|version| &version.workers).copied().collect();
         let has_ended_meanwhile = |run: &&Process| {
             let mut workers = self.workers.iter();
             !run.presence.is_live() && workers.any(|own| own.silence < run.silence && run.silence < own.uptime)
         };
-        other.workers.iter().all(is_short) && other.workers.iter().any(has_ended_meanwhile)
+        other.workers.iter().any(has_ended_meanwhile) && other.is_brief_without(&company)
+    }
+
+    /// Whether both have only had short runs, and this one has run both before and after the other, as two jobs do.
+    fn takes_turns_with(&self, other: &Self) -> bool {
+        let is_between = |run: &&Process| {
+            let has_run_before = self.workers.iter().any(|own| own.uptime > run.uptime);
+            has_run_before && self.workers.iter().any(|own| own.uptime < run.silence)
+        };
+        other.workers.iter().any(is_between) && self.is_brief_without(&[]) && other.is_brief_without(&[])
+    }
+
+    /// Whether each of its workers has run for less than the time of a deploy, not counting the times when one of these ran too.
+    fn is_brief_without(&self, company: &[&Process]) -> bool {
+        self.workers.iter().all(|worker| time_alone(worker, company) < DEPLOY)
     }
 
     /// Whether it has reported for the time of a deploy since the other left.
@@ -318,6 +337,21 @@ impl Version<'_> {
         let sources = gone.sample.consumers.iter();
         sources.map(of_source).min().unwrap_or(Likeness::None)
     }
+}
+
+/// Returns for how long a worker has run while none of the others did.
+fn time_alone(worker: &Process, others: &[&Process]) -> Duration {
+    let mut others = others.to_vec();
+    others.sort_by_key(|other| Reverse(other.uptime));
+
+    // Go through the run from its start. `reached` says how long ago each point was.
+    let mut alone = Duration::ZERO;
+    let mut reached = worker.uptime;
+    for other in others {
+        alone += reached.saturating_sub(other.uptime.max(worker.silence));
+        reached = reached.min(other.silence);
+    }
+    alone + reached.saturating_sub(worker.silence)
 }
 
 /// Finds out whether one consumer routes all the types of another. A pattern that matches everything, as a script's might,

@@ -58,6 +58,20 @@ fn numbered(mut all: Vec<Process>) -> Vec<Process> {
     all
 }
 
+/// Each case has a name, some processes, and the indexes of those that the first one owes messages.
+fn assert_owed<'a>(cases: impl IntoIterator<Item = (&'a str, Vec<Process>, &'a [i64])>) {
+    let mut wrong = Vec::new();
+    for (case, all, expected) in cases {
+        let all = numbered(all);
+        let creditors = creditors(&all[0], &Programs::new(&all));
+        let owed: Vec<i64> = creditors.iter().map(|process| process.id).collect();
+        if owed != expected {
+            wrong.push(format!("{case}: {owed:?} instead of {expected:?}"));
+        }
+    }
+    assert_eq!(wrong, [""; 0]);
+}
+
 #[test]
 #[rustfmt::skip]
 fn p19_a_worker_owes_programs_that_are_away_and_newer_web_processes_but_no_replaced_version() {
@@ -77,11 +91,7 @@ fn p19_a_worker_owes_programs_that_are_away_and_newer_web_processes_but_no_repla
         ("a web process that may be restarting", vec![own(), web("a b", Stopped, 100, 20)], &[1]),
         ("one that was rolled back", vec![own(), web("a b", Stopped, 100, 20), web("a", Running, 30, 1)], &[]),
     ];
-    for (case, all, expected) in cases {
-        let all = numbered(all);
-        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
-        assert_eq!(owed, expected, "{case}");
-    }
+    assert_owed(cases);
 }
 
 #[test]
@@ -105,11 +115,7 @@ fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_b
         ("one that has only run beside the last version", vec![own("a c"), stopped_for_it("a b"), stopped_for_it("a c d")], &[1]),
         ("a rewrite that fits two programs", vec![own("c:paid"), stopped_for_it("a:paid"), stopped_for_it("b:paid")], &[1, 2]),
     ];
-    for (case, all, expected) in cases {
-        let all = numbered(all);
-        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
-        assert_eq!(owed, expected, "{case}");
-    }
+    assert_owed(cases);
 }
 
 #[test]
@@ -128,11 +134,7 @@ fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_
         ("a rewrite that was rolled back", vec![own(1000), gone(5000, 900)], &[]),
         ("two programs that take turns", vec![own(100), gone(5000, 2000), old(worker("a:paid", Stopped, 90_000, 4900))], &[1]),
     ];
-    for (case, all, expected) in cases {
-        let all = numbered(all);
-        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
-        assert_eq!(owed, expected, "{case}");
-    }
+    assert_owed(cases);
 }
 
 #[test]
@@ -153,11 +155,26 @@ fn p20_a_third_set_of_routes_neither_replaces_a_program_nor_brings_a_replaced_ve
         ("a version that drops a shared handler", vec![live("a y", 5000), live("s b", 5100), gone("s a x", 5100, 4990)], &[1]),
         ("a trial that has moved in", vec![live("a y", 60), gone("y", 5000, 4900), gone("a x", 9000, 50)], &[]),
     ];
-    for (case, all, expected) in cases {
-        let all = numbered(all);
-        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
-        assert_eq!(owed, expected, "{case}");
-    }
+    assert_owed(cases);
+}
+
+#[test]
+#[rustfmt::skip]
+fn p20_a_second_program_stays_owed_through_the_deploys_and_restarts_of_the_first() {
+    let live = |handlers, uptime| worker(handlers, Running, uptime, 0);
+    let gone = |handlers, uptime, silence| worker(handlers, Stopped, uptime, silence);
+    let mut elsewhere = live("c", 9000);
+    elsewhere.consumers[0].queue = "inbox pdfs".to_owned();
+    elsewhere.report.waives_shared_source = true;
+    let cases: [(&str, Vec<Process>, &[i64]); 6] = [
+        ("a deploy that drops their shared handler", vec![live("a:paid", 130), gone("s:paid b:paid", 9000, 10), gone("s:paid a:paid", 9000, 120)], &[1]),
+        ("a restart during a job's long run", vec![live("a:paid", 400), gone("b:paid", 750, 30), gone("a:paid", 9000, 390)], &[1]),
+        ("a deploy during such a run", vec![live("a:paid x", 400), gone("b:paid", 750, 30), gone("a:paid", 9000, 410)], &[1]),
+        ("a rewrite that has run alone before its rollback", vec![live("a:paid", 400), gone("b:paid", 1500, 390), gone("a:paid", 9000, 1490)], &[]),
+        ("two short jobs in their second round", vec![live("a:paid", 10), gone("b:paid", 3420, 3360), gone("a:paid", 3600, 3540)], &[1]),
+        ("a waiver on another source", vec![live("a", 9000), gone("b", 5000, 4000), elsewhere], &[1, 2]),
+    ];
+    assert_owed(cases);
 }
 
 #[test]
