@@ -69,7 +69,6 @@ async fn p20_once_a_script_is_dismissed_a_rewritten_handler_is_owed_nothing_agai
     world.let_pass(11).await;
     until("the evidence", async || count(&world, WITNESSES).await == 1).await;
     world.actions().dismiss_processes(None).await.unwrap();
-    until("its end", async || count(&world, WITNESSES).await == 0).await;
 
     let _rewritten = world.start("paid=first");
     stop(old);

@@ -12,6 +12,7 @@ use crate::features::dead_letters::queries::read_all;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Subject;
 use crate::features::replicas::Process;
+use crate::features::replicas::member::LEASE;
 use crate::features::replicas::owed::{away_but_not_meant, gone_with_handler};
 use crate::features::replicas::statements::name;
 use crate::features::replicas::{Address, Pause, PauseOptions, Replicas};
@@ -19,6 +20,7 @@ use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
 use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::sqlx_internals::sleep;
 
 /// The maximum length of the reason for a pause.
 const MOST_BYTES: usize = 500;
@@ -113,7 +115,8 @@ impl<DB: Backend> Actions<DB> {
 
     /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then
     /// stop keeping messages for the handlers of those processes, and the processes are no longer reported as missing.
-    /// A process that is still alive reappears with its next report.
+    /// A process that is still alive reappears with its next report. In a service with several programs, this waits five
+    /// seconds for the workers to notice.
     ///
     /// If a whole program is away from a source that it shares, and another one has something to dismiss too, the first may
     /// come back. Its processes stay, as [`Disposition::Away`], until you [name it](Self::dismiss_program).
@@ -122,7 +125,7 @@ impl<DB: Backend> Actions<DB> {
         let spared = away_but_not_meant(&all);
         let gone = all.iter().filter(|process| !process.presence.is_live());
         let (away, gone): (Vec<_>, Vec<_>) = gone.partition(|process| spared.contains(&process.id));
-        let mut applied = self.dismiss(&gone).await?;
+        let mut applied = self.dismiss(&gone, &all).await?;
         let away = away.iter().map(|process| (process.id, Disposition::Away));
         applied.items.extend(away);
         Ok(applied)
@@ -137,7 +140,7 @@ impl<DB: Backend> Actions<DB> {
             let what = format!("no stopped or silent process has the handler `{handler}`");
             return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         }
-        self.dismiss(&gone).await
+        self.dismiss(&gone, &all).await
     }
 
     async fn processes_of(&self, service: Option<&str>) -> Result<Vec<Process>, Error> {
@@ -146,7 +149,7 @@ impl<DB: Backend> Actions<DB> {
         Ok(all)
     }
 
-    async fn dismiss(&self, gone: &[&Process]) -> Result<Applied, ActionError> {
+    async fn dismiss(&self, gone: &[&Process], all: &[Process]) -> Result<Applied, ActionError> {
         if gone.is_empty() {
             return Ok(Applied::new(true));
         }
@@ -154,6 +157,12 @@ impl<DB: Backend> Actions<DB> {
         let delete = format!("DELETE FROM idem_processes WHERE {}", one_of("id", &ids));
         let mut applied = self.change_replicas(delete, Action::Dismiss, None, "").await?;
         applied.items = ids.into_iter().map(|id| (id, Disposition::Done)).collect();
+
+        // A worker keeps what it knows about a program until a report finds the rows gone. If the same routes started
+        // again before then, it would go on taking them for another program's.
+        if all.iter().any(Process::knows_other_programs) {
+            sleep(LEASE).await;
+        }
         Ok(applied)
     }
 
