@@ -289,13 +289,13 @@ impl Version<'_> {
         other.workers.iter().any(has_ended_meanwhile) && other.is_brief_without(&company)
     }
 
-    /// Whether both have only had short runs, and this one has run both before and after the other, as two jobs do.
+    /// Whether the other has only had short runs, as a job does, and this one has run both before and after one of them.
     fn takes_turns_with(&self, other: &Self) -> bool {
         let is_between = |run: &&Process| {
             let has_run_before = self.workers.iter().any(|own| own.uptime > run.uptime);
             has_run_before && self.workers.iter().any(|own| own.uptime < run.silence)
         };
-        other.workers.iter().any(is_between) && self.is_brief_without(&[]) && other.is_brief_without(&[])
+        other.workers.iter().any(is_between) && other.is_brief_without(&[])
     }
 
     /// Whether each of its workers has run for less than the time of a deploy, not counting the times when one of these ran too.

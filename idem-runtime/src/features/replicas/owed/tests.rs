@@ -166,12 +166,13 @@ fn p20_a_second_program_stays_owed_through_the_deploys_and_restarts_of_the_first
     let mut elsewhere = live("c", 9000);
     elsewhere.consumers[0].queue = "inbox pdfs".to_owned();
     elsewhere.report.waives_shared_source = true;
-    let cases: [(&str, Vec<Process>, &[i64]); 6] = [
+    let cases: [(&str, Vec<Process>, &[i64]); 7] = [
         ("a deploy that drops their shared handler", vec![live("a:paid", 130), gone("s:paid b:paid", 9000, 10), gone("s:paid a:paid", 9000, 120)], &[1]),
         ("a restart during a job's long run", vec![live("a:paid", 400), gone("b:paid", 750, 30), gone("a:paid", 9000, 390)], &[1]),
         ("a deploy during such a run", vec![live("a:paid x", 400), gone("b:paid", 750, 30), gone("a:paid", 9000, 410)], &[1]),
         ("a rewrite that has run alone before its rollback", vec![live("a:paid", 400), gone("b:paid", 1500, 390), gone("a:paid", 9000, 1490)], &[]),
         ("two short jobs in their second round", vec![live("a:paid", 10), gone("b:paid", 3420, 3360), gone("a:paid", 3600, 3540)], &[1]),
+        ("a long job that is late for a short one", vec![live("a:paid", 10), gone("b:paid", 2400, 300), gone("a:paid", 86_400, 86_340), gone("b:paid", 88_800, 87_900)], &[1]),
         ("a waiver on another source", vec![live("a", 9000), gone("b", 5000, 4000), elsewhere], &[1, 2]),
     ];
     assert_owed(cases);
