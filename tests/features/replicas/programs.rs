@@ -118,6 +118,24 @@ async fn p20_a_wildcard_and_a_single_type_replace_each_other_neither_at_once_nor
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p20_a_dismissed_canary_is_forgotten_by_a_worker_that_has_stopped_too() {
+    const WITNESSES: &str = "idem_processes WHERE report LIKE '%\"foreign_routes\":[{%'";
+    let world = World::in_short_form().await;
+    let old = world.start("paid=second");
+    let canary = world.start("paid=second paid=first");
+    world.let_pass(11).await;
+    stop(canary);
+    until("the evidence", async || count(&world, WITNESSES).await > 0).await;
+    let _restarted = world.start("paid=second");
+    stop(old);
+    assert!(count(&world, &format!("{WITNESSES} AND state = 'stopped'")).await > 0);
+
+    world.actions().dismiss_program(None, "first").await.unwrap();
+    assert_eq!(count(&world, &format!("{WITNESSES} AND state = 'stopped'")).await, 0);
+    assert_eq!(count(&world, "idem_processes").await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p20_a_long_canary_that_removes_a_handler_needs_one_dismissal() {
     let world = World::in_short_form().await;
     let old = world.start("paid=first paid=second");

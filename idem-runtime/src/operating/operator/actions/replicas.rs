@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::backend::Backend;
 use crate::backend::letters::span;
-use crate::backend::syntax::one_of;
 use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -15,7 +14,7 @@ use crate::features::replicas::Process;
 use crate::features::replicas::member::LEASE;
 use crate::features::replicas::owed::{away_but_not_meant, gone_with_handler};
 use crate::features::replicas::statements::name;
-use crate::features::replicas::{Address, Pause, PauseOptions, Replicas};
+use crate::features::replicas::{Address, Pause, PauseOptions, Replicas, dismissal};
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
 use crate::protocol::autonomous::{self, Transaction};
@@ -154,8 +153,8 @@ impl<DB: Backend> Actions<DB> {
             return Ok(Applied::new(true));
         }
         let ids: Vec<i64> = gone.iter().map(|process| process.id).collect();
-        let delete = format!("DELETE FROM idem_processes WHERE {}", one_of("id", &ids));
-        let mut applied = self.change_replicas(delete, Action::Dismiss, None, "").await?;
+        let statements = dismissal::statements(DB::SYNTAX, all, &ids);
+        let mut applied = self.change_replicas(statements, Action::Dismiss, None, "").await?;
         applied.items = ids.into_iter().map(|id| (id, Disposition::Done)).collect();
 
         // A worker keeps what it knows about a program until a report finds the rows gone. If the same routes started

@@ -1,0 +1,31 @@
+//! Removes the rows of processes, and what other workers have stored about their [programs](super::programs).
+
+use crate::backend::syntax::{Syntax, one_of};
+use crate::features::replicas::programs::Programs;
+use crate::features::replicas::report::{Evidence, Process};
+
+/// Returns the statements that dismiss the processes with these ids.
+///
+/// A running worker corrects its evidence with its next report, but one that is gone cannot. Its evidence would apply again as
+/// soon as the dismissed routes came back.
+pub(crate) fn statements(sql: &Syntax, all: &[Process], ids: &[i64]) -> String {
+    let mut remaining = all.to_vec();
+    remaining.retain(|process| !ids.contains(&process.id));
+    let programs = Programs::new(&remaining);
+    let as_stored = |evidence: &Evidence| sql.literal(&serde_json::to_string(evidence).unwrap_or_default());
+
+    let mut statements = vec![format!("DELETE FROM idem_processes WHERE {}", one_of("id", ids))];
+    for gone in remaining.iter().filter(|process| !process.presence.is_live()) {
+        let stored = &gone.report.evidence;
+        let current = programs.evidence(gone);
+        if !stored.is_empty() && *stored != current {
+            statements.push(format!(
+                "UPDATE idem_processes SET report = replace(report, {}, {}) WHERE id = {}",
+                as_stored(stored),
+                as_stored(&current),
+                gone.id
+            ));
+        }
+    }
+    statements.join("; ")
+}
