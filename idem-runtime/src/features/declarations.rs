@@ -67,7 +67,7 @@
 //! 2. Stop all replicas. Check with `idem status` that no new dead letter or waiting message has appeared.
 //! 3. Move the claims: `UPDATE processed_messages SET consumer = 'new' WHERE consumer = 'old'`. With `time`, also
 //!    update `processed_messages_by_day`.
-//! 4. Start the new version, and run `idem dismiss`, which tells the replicas to stop storing messages for the old
+//! 4. Start the new version, and run `idem dismiss --handler old`, which tells the replicas to stop storing messages for the old
 //!    name. If the id comes from an envelope, that first start needs `waive("id-change")`.
 //!
 //! # Owners and copies
