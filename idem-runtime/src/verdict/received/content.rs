@@ -11,7 +11,7 @@ use crate::verdict::received::Received;
 #[doc(hidden)]
 impl Received {
     /// Gives the message this content as its fingerprint, unless its handler has one or a version. Returns the content's hash, which
-    /// goes into keys, and so must never change. The formatting of JSON makes no difference.
+    /// goes into keys, and so must never change. Whitespace and the order of keys in JSON make no difference.
     #[must_use]
     pub fn compare_content(&self, content: &[u8]) -> String {
         let hash = ContentHash::default().with_json(content).unwrap_or_else(|| {
