@@ -136,6 +136,20 @@ async fn p20_a_dismissed_canary_is_forgotten_by_a_worker_that_has_stopped_too() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p20_a_program_stays_owed_if_another_is_dismissed_while_both_are_stopped() {
+    const WITNESSES: &str = "idem_processes WHERE report LIKE '%has_strangers%'";
+    let world = World::in_short_form().await;
+    let old = [world.start("paid=second"), world.start("paid=first")];
+    world.let_pass(11).await;
+    until("the evidence", async || count(&world, WITNESSES).await == 2).await;
+    drop(old.map(stop));
+    world.actions().dismiss_program(None, "first").await.unwrap();
+
+    let _first = world.start("paid=first");
+    assert_eq!(kept_for_second(&world, "paid").await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p20_a_long_canary_that_removes_a_handler_needs_one_dismissal() {
     let world = World::in_short_form().await;
     let old = world.start("paid=first paid=second");
