@@ -293,7 +293,8 @@ impl Version<'_> {
     fn takes_turns_with(&self, other: &Self) -> bool {
         let is_between = |run: &&Process| {
             let has_run_before = self.workers.iter().any(|own| own.uptime > run.uptime);
-            has_run_before && self.workers.iter().any(|own| own.uptime < run.silence)
+            let has_run_after = !run.presence.is_live() && self.workers.iter().any(|own| own.uptime < run.silence);
+            has_run_before && has_run_after
         };
         other.workers.iter().any(is_between) && other.is_brief_without(&[])
     }

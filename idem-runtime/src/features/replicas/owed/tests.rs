@@ -179,6 +179,16 @@ fn p20_a_second_program_stays_owed_through_the_deploys_and_restarts_of_the_first
 }
 
 #[test]
+fn p20_an_old_replica_that_starts_during_a_rewrite_is_no_sign_of_a_second_program() {
+    let all = numbered(vec![
+        worker("a:paid", Running, 0, 0),
+        worker("a:paid", Running, 9000, 0),
+        worker("b:paid", Running, 60, 1),
+    ]);
+    assert!(Programs::new(&all).evidence(&all[0]).is_empty());
+}
+
+#[test]
 fn p20_a_long_canary_that_added_a_handler_does_not_keep_a_later_version_from_replacing_it() {
     let all = numbered(vec![
         worker("a rewritten:paid", Running, 1000, 0),
