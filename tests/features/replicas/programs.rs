@@ -150,6 +150,23 @@ async fn p20_a_program_stays_owed_if_another_is_dismissed_while_both_are_stopped
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p20_a_version_that_is_dismissed_during_a_full_stop_is_forgotten_at_the_next_start() {
+    const WITNESSES: &str = "idem_processes WHERE report LIKE '%\"foreign_routes\":[{%'";
+    let world = World::in_short_form().await;
+    let both = [world.start("paid=first paid=second"), world.start("paid=first")];
+    world.let_pass(11).await;
+    until("the evidence", async || count(&world, WITNESSES).await > 0).await;
+    drop(both.map(stop));
+    world.actions().dismiss_program(None, "second").await.unwrap();
+
+    stop(world.start("paid=first"));
+    let rolled_back = world.start("paid=first paid=second");
+    let _second_try = world.start("paid=first");
+    stop(rolled_back);
+    assert_eq!(kept_for_second(&world, "paid").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p20_a_long_canary_that_removes_a_handler_needs_one_dismissal() {
     let world = World::in_short_form().await;
     let old = world.start("paid=first paid=second");
