@@ -64,7 +64,7 @@
 //! because the idempotency keys that providers get are derived from it. For any other handler:
 //!
 //! 1. Replay or drop its dead letters, and let its messages in the inbox finish.
-//! 2. Stop all replicas. Check with `idem status` that no new dead letter or waiting message has appeared.
+//! 2. Stop all replicas. Check with `idem status` that none is running, and that no new dead letter or waiting message has appeared.
 //! 3. Move the claims: `UPDATE processed_messages SET consumer = 'new' WHERE consumer = 'old'`. With `time`, also
 //!    update `processed_messages_by_day`.
 //! 4. Start the new version, and run `idem dismiss --handler old`, which tells the replicas to stop storing messages for the old
