@@ -68,8 +68,8 @@
 //! 3. Move the claims: `UPDATE processed_messages SET consumer = 'new' WHERE consumer = 'old'`. With `time`, also
 //!    update `processed_messages_by_day`.
 //! 4. Start the new version, and run `idem dismiss --handler old`, which tells the replicas to stop storing messages for the old
-//!    name. If it finds no such process, they have stopped doing so already. If the id comes from an envelope, that first start
-//!    needs `waive("id-change")`.
+//!    name. If it finds no process with that handler, the replicas have already stopped storing them. If the id comes from an
+//!    envelope, that first start needs `waive("id-change")`.
 //!
 //! # Owners and copies
 //!
