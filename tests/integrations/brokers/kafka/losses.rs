@@ -108,7 +108,9 @@ async fn an_offset_reset_while_a_record_is_processing_is_reported_as_a_loss() {
     let running = kafka.warm(kafka.topic()).await;
     kafka.send(0, "slow", 1).await;
     running.until_seen("slow").await;
-    kafka.cluster.request_errors(Fetch, &[OUT_OF_RANGE]);
+    // The mock sends the partition's end with its error, which Kafka does not. The client ignores the error in the first answer that
+    // shows it to be at that end, so there have to be two.
+    kafka.cluster.request_errors(Fetch, &[OUT_OF_RANGE; 2]);
     running.until_lost("from offset 2 to 0").await;
     kafka.send(0, "later", 1).await;
     running.go.cancel();
