@@ -140,6 +140,8 @@ async fn p20_a_program_stays_owed_if_another_is_dismissed_while_both_are_stopped
     const WITNESSES: &str = "idem_processes WHERE report LIKE '%has_strangers%'";
     let world = World::in_short_form().await;
     let old = [world.start("paid=second"), world.start("paid=first")];
+    // Idle workers stop writing reports, but have to store the evidence too.
+    sleep(2 * LEASE).await;
     world.let_pass(11).await;
     until("the evidence", async || count(&world, WITNESSES).await == 2).await;
     drop(old.map(stop));
