@@ -7,7 +7,8 @@ use sqlx::MySqlConnection;
 use crate::Failed;
 use crate::cluster::{same_everywhere, turn};
 
-/// Returns whether it sees more claims than effects, as it does only in a group.
+/// Returns whether it sees more claims than effects, as it does only in a group. The server can answer NULL if Galera aborts the
+/// transaction during that query, so such an answer must never be committed.
 #[idempotent(
     key = "message",
     consumer = "groups",
@@ -15,7 +16,7 @@ use crate::cluster::{same_everywhere, turn};
     coalesce,
     isolation = "read committed"
 )]
-async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<bool, Failed> {
+async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<Option<bool>, Failed> {
     let insert = sqlx::query("INSERT INTO effects (message) VALUES (?)");
     insert.bind(message).execute(&mut *tx).await?;
     let is_in_group = "SELECT (SELECT COUNT(*) FROM processed_messages) > (SELECT COUNT(*) FROM effects)";
@@ -48,7 +49,9 @@ async fn limit_shared_transactions_are_not_used_on_galera() {
             }
         }
     }));
-    assert!(!outcomes.await.contains(&Outcome::Processed(true)));
+    let outcomes = outcomes.await;
+    assert!(!outcomes.contains(&Outcome::Processed(Some(true))));
+    assert!(!outcomes.contains(&Outcome::Processed(None)));
     let rows = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;
     assert_eq!(rows, (0..MESSAGES).collect::<Vec<_>>());
 }
