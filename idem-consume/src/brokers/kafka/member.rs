@@ -163,7 +163,8 @@ impl Member {
             *last_tick = Instant::now();
             self.pass_markers(client)?;
             self.look_for_stalls();
-            if self.state.growth.take_rejoin() {
+            // The client does not leave in the middle of a rebalance.
+            if self.state.faults.is_joined() && self.state.growth.take_rejoin() {
                 self.rejoin(client)?;
             }
         }
