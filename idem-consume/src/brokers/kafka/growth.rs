@@ -31,8 +31,6 @@ enum Step {
     Leaving,
     /// The member has left, and waits for its next assignment.
     Joining,
-    /// That assignment has come. If it is still the last one at the next probe, all partitions have an owner.
-    Joined,
 }
 
 impl Growth {
@@ -49,9 +47,6 @@ impl Growth {
                 state.added.start
             };
             state.added = first..partitions;
-            state.step = Step::Watching;
-        } else if is_joined && state.step == Step::Joined {
-            state.added = 0..0;
             state.step = Step::Watching;
         } else if is_joined && state.step == Step::Watching && !state.added.is_empty() {
             if owned.contains(&0) && !owned.contains(&(state.added.end - 1)) {
@@ -77,15 +72,14 @@ impl Growth {
         true
     }
 
-    /// Notes an assignment. The one that follows a rejoin comes from a rebalance. But a client that was already joining does not
-    /// leave, and joins twice instead. So after any other assignment, the next probe decides afresh.
+    /// Notes an assignment. The one that follows a rejoin comes from a rebalance, so all partitions have an owner.
     pub(super) fn note_assignment(&self) {
         let mut state = self.0.lock();
         if state.step == Step::Joining {
-            state.step = Step::Joined;
-            state.unread = 0;
-        } else {
-            state.step = Step::Watching;
+            *state = GrowthState {
+                partitions: state.partitions,
+                ..GrowthState::default()
+            };
         }
     }
 
@@ -95,27 +89,5 @@ impl Growth {
 
     pub(super) fn unread(&self) -> u64 {
         self.0.lock().unread
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_member_leaves_again_unless_exactly_one_assignment_has_followed() {
-        for (assignments, leaves_again) in [(1, false), (2, true)] {
-            let growth = Growth::default();
-            for partitions in [1, 2, 2] {
-                growth.note_probe(partitions, &[0], true);
-            }
-            assert!(growth.take_rejoin());
-
-            for _ in 0..assignments {
-                growth.note_assignment();
-            }
-            growth.note_probe(2, &[0], true);
-            assert_eq!(growth.take_rejoin(), leaves_again, "after {assignments} assignments");
-        }
     }
 }
