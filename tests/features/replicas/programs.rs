@@ -137,14 +137,14 @@ async fn p20_a_dismissed_canary_is_forgotten_by_a_worker_that_has_stopped_too() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_a_program_stays_owed_if_another_is_dismissed_while_both_are_stopped() {
-    const WITNESSES: &str = "idem_processes WHERE report LIKE '%has_strangers%'";
+    const WITNESSES: &str = "idem_processes WHERE report LIKE '%has_strangers%' AND state = 'running'";
     let world = World::in_short_form().await;
-    let old = [world.start("paid=second"), world.start("paid=first")];
-    // Idle workers stop writing reports, but have to store the evidence too.
-    sleep(2 * LEASE).await;
+    let away = world.start("paid=second");
+    let other = world.start("paid=first");
     world.let_pass(11).await;
-    until("the evidence", async || count(&world, WITNESSES).await == 2).await;
-    drop(old.map(stop));
+    stop(other);
+    until("the evidence", async || count(&world, WITNESSES).await == 1).await;
+    stop(away);
     world.actions().dismiss_program(None, "first").await.unwrap();
 
     let _first = world.start("paid=first");
@@ -156,7 +156,9 @@ async fn p20_a_version_that_is_dismissed_during_a_full_stop_is_forgotten_at_the_
     const WITNESSES: &str = "idem_processes WHERE report LIKE '%\"foreign_routes\":[{%'";
     let world = World::in_short_form().await;
     let both = [world.start("paid=first paid=second"), world.start("paid=first")];
-    world.let_pass(11).await;
+    world.let_pass(9).await;
+    // This makes the other version read the new times. It is idle during the last minute, and has to store the evidence by itself.
+    stop(world.start("paid=first paid=second"));
     until("the evidence", async || count(&world, WITNESSES).await > 0).await;
     drop(both.map(stop));
     world.actions().dismiss_program(None, "second").await.unwrap();
