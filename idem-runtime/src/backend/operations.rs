@@ -44,6 +44,10 @@ pub struct OperatorSql {
     /// The time this many minutes ago, in a form with which an index on `processed_at` can be searched.
     pub(crate) minutes_ago: fn(u16) -> String,
     /// Writes a time in that form too.
+    #[cfg_attr(
+        not(all(feature = "effects", feature = "outbox")),
+        allow(dead_code, reason = "only actions use it")
+    )]
     pub(crate) time: fn(std::time::SystemTime) -> String,
     /// Writes a name or a key as a constant that means the same text in every encoding of the database.
     pub(crate) text: fn(&str) -> String,

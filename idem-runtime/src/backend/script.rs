@@ -52,6 +52,7 @@ impl Script {
     }
 
     /// Runs each statement in [`Mode::Own`], so that it commits before the next begins.
+    #[cfg_attr(not(feature = "outbox"), allow(dead_code, reason = "for the inbox and replicas"))]
     pub(crate) fn each_committed(statements: impl IntoIterator<Item: Into<Statement>>) -> Self {
         let scripts = statements.into_iter().map(Self::committed);
         scripts.fold(Self::default(), Self::then)

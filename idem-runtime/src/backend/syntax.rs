@@ -148,6 +148,10 @@ pub(crate) fn one_of(expression: &str, values: impl IntoIterator<Item: ToString>
 
 /// Builds the condition that any of these conditions holds. They are nested by halves, because SQLite refuses a chain of
 /// a thousand.
+#[cfg_attr(
+    not(all(feature = "effects", feature = "outbox")),
+    allow(dead_code, reason = "only actions use it")
+)]
 pub(crate) fn any_of(conditions: &[String]) -> String {
     match conditions {
         [] => "1 = 0".to_owned(),

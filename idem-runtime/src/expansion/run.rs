@@ -291,6 +291,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 
     /// Fails if a message that has a claim may not be a duplicate, because another handler has the same consumer.
+    #[cfg_attr(not(feature = "effects"), allow(dead_code, reason = "only effects use it"))]
     pub(super) fn check_sharing(&self) -> Result<(), Error> {
         self.sharing_call.as_ref().map_or(Ok(()), |call| call.check())
     }

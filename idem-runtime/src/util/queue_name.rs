@@ -29,6 +29,10 @@ impl<'a> QueueName<'a> {
     }
 
     /// Whether the text tells this queue from others of the same system.
+    #[cfg_attr(
+        not(feature = "declarations"),
+        allow(dead_code, reason = "declarations compare queues")
+    )]
     pub(crate) fn is_named(self) -> bool {
         !self.name.is_empty()
     }

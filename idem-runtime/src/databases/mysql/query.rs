@@ -11,6 +11,7 @@ use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlConnection, Row as _};
 pub(crate) const TRANSACTION_IN_PROGRESS: u16 = 1568;
 
 /// The error number with which the write guard refuses a statement.
+#[cfg_attr(not(feature = "outbox"), allow(dead_code, reason = "only senders look for it"))]
 pub(crate) const READ_ONLY_TRANSACTION: u16 = 1792;
 
 /// The result of a packet of statements.
