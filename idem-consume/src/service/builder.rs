@@ -19,6 +19,7 @@ use crate::inbox::Inbox;
 use crate::service::address::ListenAddress;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
+use crate::service::program::executable;
 use crate::service::quotas::Quotas;
 use crate::service::route_watch::RouteWatch;
 use crate::service::router::{IntoRouter, Router};
@@ -121,6 +122,7 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
     pub(super) monitor: Monitor,
+    pub(super) program: String,
     pub(super) version: Option<String>,
     pub(super) hooks: Vec<Hook>,
     #[cfg(feature = "serve")]
@@ -158,6 +160,7 @@ impl<DB: Backend> Service<DB> {
             pool: pool.clone(),
             monitor: Monitor::new(&namespace),
             namespace,
+            program: executable(),
             version: None,
             tenant: None,
             events: Events::Nobody,

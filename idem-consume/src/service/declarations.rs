@@ -14,6 +14,7 @@ use crate::overlap::overlap;
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::envelope::Envelope;
 use crate::service::lifecycle::Loops;
+use crate::service::program::check_name;
 use crate::service::router::Router;
 use crate::service::routes::queue;
 
@@ -88,6 +89,10 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
         program.senders.insert(router.routes.name.clone(), senders);
         let ignored = router.routes.ignored.iter().map(|pattern| pattern.text.clone());
         program.ignored.extend(ignored);
+    }
+    // Tests start whichever routes they like.
+    if !settings.settles {
+        program.name = Some(check_name(&settings.program)?.to_owned());
     }
     program.version.clone_from(&settings.version);
     program.tenant = settings.tenant.as_ref().map(|tenant| tenant.name().to_owned());

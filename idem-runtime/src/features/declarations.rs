@@ -23,6 +23,7 @@
 //! | Give a webhook's sender a name, or change it | Refused. `Webhook::name` describes a safe way. |
 //! | Move a handler into a service, and take `Json<Paid>` in place of `&Paid` | It starts if the keys read the same fields. Another key is refused, or gets a warning if the function moves to another crate. With `allow_shared_consumer`, only a function of the same name is compared. |
 //! | Give a handler its first route, from a named sender and with the message's id as its key | Refused if it has claims, and none begins with the sender's name. Take the key from the payload. If the process has called the handler before it starts the service, this is only a warning. |
+//! | Start a worker beside a running one with the same program's name, if they share a source but no handler, or if one routes a handler that the other only contains | Refused, unless it is a restart. Name each role, or accept the change. |
 //! | Start a second service with the same handler, or a second relay | Refused. |
 //!
 //! A change is only refused while there is something to lose: the old declaration has claims, unsettled effects,

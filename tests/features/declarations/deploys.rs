@@ -319,3 +319,18 @@ async fn p21_two_processes_that_run_different_handlers_of_one_binary_restart_wit
     }
     shop.assert_once("mail", 10).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_rewrite_of_the_only_handler_needs_one_acceptance_which_also_covers_its_rollback() {
+    let mut shop = Shop::new("rename").await;
+    let old = shop.start(BEFORE);
+    shop.deliver(0..1).await;
+    let refused = shop.try_start(AFTER);
+    assert_has(&refused.said, &["`invoices` is new", "look like two roles"]);
+    assert!(!refused.change().contains(' '), "{}", refused.said);
+
+    let _new = shop.set("ACCEPT", &refused.change()).start(AFTER);
+    old.stop();
+    shop.actions().dismiss_processes(None).await.unwrap();
+    shop.set("ACCEPT", "").start(BEFORE);
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use idem::inbox::{Filter, Queue};
@@ -82,7 +83,7 @@ impl Shop {
 
     pub(crate) fn try_start(&self, build: &str) -> Started {
         let mut process = Process::start(
-            Command::new(build).envs(&self.settings),
+            Command::new(build).arg0("shop").envs(&self.settings),
             build.rsplit('/').next().unwrap(),
         );
         let said = block_in_place(|| process.wait_for("the start", |_| true).to_owned());

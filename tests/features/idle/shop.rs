@@ -1,4 +1,4 @@
-//! A service with ten handlers and every kind of loop, on three replicas of two versions. One replica is measured.
+//! A service with ten handlers and every kind of loop, on three replicas of two programs. A third program is away. One replica is measured.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,6 +15,8 @@ use sqlx::{AssertSqlSafe, Database as _, Pool};
 
 use super::{Db, WIRE};
 use crate::Cost;
+
+const WAIVED: [&str; 3] = ["durability", "shared-consumer", "tenants"];
 
 macro_rules! handlers {
     ($($name:ident $consumer:literal)*) => {
@@ -55,6 +57,13 @@ impl Shop {
             monitors: Vec::new(),
             fixture,
         };
+        let away = Service::new(&shop.pool, "shop").tenant(&Tenant::new(shop.fixture.name()).unwrap());
+        let away = WAIVED.into_iter().fold(away, Service::waive);
+        let away = away.program("job").on("yearly", export);
+        let monitor = away.monitor();
+        let started = until("the job's start", async || monitor.health().is_healthy());
+        away.run_until(started).await.unwrap();
+
         if let Some(wire) = WIRE {
             let proxy = Proxy::start(wire, &shop.fixture.url, Duration::ZERO).await;
             shop.run(&proxy.url(&shop.fixture.url), "stripe:paid").await;
@@ -84,17 +93,17 @@ impl Shop {
         shop
     }
 
-    /// Starts a replica on two connections. The version depends on the pattern for its webhooks.
+    /// Starts a replica on two connections. Its program is named after the pattern for its webhooks.
     async fn run(&mut self, url: &str, pattern: &str) {
         let pool = self.fixture.options(2).connect(url).await.unwrap();
         let service = Service::new(&pool, "shop").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = with_routes(service)
             .webhook("/stripe", Webhook::stripe("whsec_secret").unwrap())
+            .program(pattern)
             .on(pattern, bill)
             .schedule("cleanup", "0 0 29 2 *")
             .serve("127.0.0.1:0", ());
-        let waived = ["durability", "shared-consumer", "tenants"];
-        let service = waived.into_iter().fold(service, Service::waive);
+        let service = WAIVED.into_iter().fold(service, Service::waive);
         let monitor = service.monitor();
         let task = tokio::spawn(service.run_until(std::future::pending::<()>()));
         until("the start", async || {

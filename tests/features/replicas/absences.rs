@@ -16,7 +16,7 @@ const AN_HOUR_PASSES: &str = "UPDATE idem_processes SET seen_at = seen_at - 3600
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_a_program_that_is_away_gets_its_messages_later_and_holds_up_no_other() {
     let world = World::in_short_form().await;
-    let away = world.start("paid=second sent=second");
+    let away = world.start("@job paid=second sent=second");
     let _other = world.start("paid=first");
     assert_eq!(world.attention(), [""; 0]);
     stop(away);
@@ -30,7 +30,7 @@ async fn p20_a_program_that_is_away_gets_its_messages_later_and_holds_up_no_othe
     let concerns = world.attention().join("\n");
     assert!(concerns.contains("`idem dismiss --handler second`"), "{concerns}");
 
-    let _back = world.start("paid=second sent=second");
+    let _back = world.start("@job paid=second sent=second");
     world.ends_with("second", 0..20).await;
     assert!(is_in_order(&world.applied("second").await));
 }
@@ -38,9 +38,8 @@ async fn p20_a_program_that_is_away_gets_its_messages_later_and_holds_up_no_othe
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_dismissing_one_program_keeps_the_messages_of_another_that_is_away() {
     let world = World::in_short_form().await;
-    let away = [world.start("paid=second"), world.start("paid=mail")];
+    let away = [world.start("@job paid=second"), world.start("@script paid=mail")];
     let _running = world.start("paid=first");
-    world.let_pass(11).await;
     drop(away.map(stop));
 
     let actions = world.actions();
@@ -93,18 +92,15 @@ async fn p20_a_handler_goes_on_after_the_rollback_of_a_canary_with_another_handl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_handler_goes_on_once_the_program_with_its_wider_route_has_been_away_for_ten_minutes() {
+async fn p20_a_handler_goes_on_while_another_program_with_its_wider_route_is_away() {
     let world = World::in_short_form().await;
     let _narrow = world.start("paid=first");
-    let wide = world.start("paid=first sent=first");
-    world.let_pass(11).await;
-    stop(wide);
+    stop(world.start("@job paid=first sent=first"));
     world.send("sent", 0..20).await;
     world.send("paid", 20..40).await;
-    world.let_pass(11).await;
     until("its own messages", async || world.applied("first").await.len() == 20).await;
 
-    let _wide = world.start("paid=first sent=first");
+    let _wide = world.start("@job paid=first sent=first");
     world
         .execute("UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0")
         .await;
@@ -132,7 +128,7 @@ async fn p20_an_idle_process_needs_no_report_while_a_program_is_away_and_notices
 #[tokio::test(flavor = "multi_thread")]
 async fn p12_the_copies_for_a_program_that_is_away_keep_only_its_own_claims() {
     let world = World::in_short_form().await;
-    stop(world.start("paid=second sent=second"));
+    stop(world.start("@job paid=second sent=second"));
     let _other = world.start("paid=first");
     world.send("paid", 0..3).await;
     world.until_acknowledged().await;

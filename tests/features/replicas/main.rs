@@ -15,6 +15,7 @@ mod postgres {
     const SERIAL: &str = "bigserial PRIMARY KEY";
     mod absences;
     mod deploys;
+    mod names;
     mod pauses;
     mod programs;
     mod reports;
@@ -23,6 +24,7 @@ mod postgres {
     mod senders;
     mod shared_sources;
     mod slow_commits;
+    mod upgrades;
     mod web;
     mod web_first;
     mod world;
@@ -36,6 +38,7 @@ mod mysql {
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod absences;
     mod deploys;
+    mod names;
     mod pauses;
     mod programs;
     mod reports;
@@ -43,6 +46,7 @@ mod mysql {
     mod roles;
     mod senders;
     mod shared_sources;
+    mod upgrades;
     mod web;
     mod web_first;
     mod world;
@@ -56,6 +60,7 @@ mod sqlite {
     const SERIAL: &str = "integer PRIMARY KEY";
     mod absences;
     mod deploys;
+    mod names;
     mod pauses;
     mod programs;
     mod reports;
@@ -63,6 +68,7 @@ mod sqlite {
     mod roles;
     mod senders;
     mod shared_sources;
+    mod upgrades;
     mod web;
     mod web_first;
     mod world;

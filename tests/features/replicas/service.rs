@@ -74,6 +74,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     if words.split(' ').any(|word| word == "web") {
         service = service.consume_elsewhere();
     }
+    service = setting("ACCEPT").split_whitespace().fold(service, Service::accept);
     if setting("MIGRATES") == "false" {
         service = service.without_migrations();
     }

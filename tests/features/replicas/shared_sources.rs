@@ -43,7 +43,7 @@ async fn p20_a_canary_with_a_new_handler_and_a_waived_split_get_no_warning() {
     let world = World::in_short_form().await;
     report(&world, "test", "idem_inbox orders", &["first", "new"]).await;
     let mut old = world.start("paid=first");
-    let mut waiving = world.start("paid=second waive");
+    let mut waiving = world.start("@job paid=second waive");
     world.let_pass(10).await;
     assert_eq!(concerns(&world), [""; 0]);
     for process in [&mut old, &mut waiving] {

@@ -13,7 +13,7 @@ use super::Db;
 use super::service::{first, mail, second};
 use crate::setting;
 
-/// `ROUTES` has words such as `paid=first`, and `ignore`, `ignore-spam`, `serve`, `web`, `waive`, `no-relay`, `schedule`, `broker` or `check`.
+/// `ROUTES` has words such as `paid=first` or `program=job`, and `ignore`, `ignore-spam`, `serve`, `web`, `waive`, `no-relay`, `schedule`, `broker` or `check`.
 /// `SENDER` names the webhook.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
@@ -23,8 +23,10 @@ pub(crate) async fn run() -> anyhow::Result<()> {
         .admin("127.0.0.1:0")
         .waive("durability")
         .waive("shared-consumer");
+    service = setting("ACCEPT").split_whitespace().fold(service, Service::accept);
     for word in setting("ROUTES").split(' ') {
         service = match word.split_once('=') {
+            Some(("program", name)) => service.program(name),
             Some((kind, "first")) => service.on(kind, first),
             Some((kind, "second")) => service.on(kind, second),
             Some((kind, _)) => service.on(kind, mail),

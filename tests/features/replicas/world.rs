@@ -1,6 +1,7 @@
 //! A database, and the replicas that run on it.
 
 use std::ops::Range;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -18,6 +19,10 @@ use sqlx::{AssertSqlSafe, Pool, Row as _};
 use tokio::task::block_in_place;
 
 use super::{Db, SERIAL};
+
+/// One executable stands for all versions, so each looks like a route that was switched on or off. These changes accept that.
+const SWITCHES: &str = "first:68bc0b469e3a mail:b74532d5120f second:9763d9b38e4f first:6b082cfd61dc \
+    first:0bf848b9a05f mail:f6f5a8e448a1 first:e36dbb0aed6e";
 
 pub(super) struct World {
     pub(super) pool: Pool<Db>,
@@ -40,6 +45,7 @@ impl World {
                 ("DATABASE_URL", fixture.url.clone()),
                 ("WAITS", waits.to_string()),
                 ("QUEUE", "orders".to_owned()),
+                ("ACCEPT", SWITCHES.to_owned()),
             ],
             fixture,
         };
@@ -80,8 +86,12 @@ impl World {
         concerns.map(describe).collect()
     }
 
-    fn command(&self, routes: &str) -> Command {
+    /// A word such as `@job` among the routes stands for an executable with that name.
+    pub(super) fn command(&self, routes: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
+        if let Some(name) = routes.split(' ').find_map(|word| word.strip_prefix('@')) {
+            command.arg0(format!("/opt/{name}"));
+        }
         command.envs(self.settings.clone()).env("ROUTES", routes);
         command
     }

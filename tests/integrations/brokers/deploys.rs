@@ -1,4 +1,4 @@
-//! A handler is added while the broker still has messages that the old version has finished.
+//! A handler is added while the broker still has messages that the old version has finished, or belongs to another program.
 
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use crate::stage::{Sent, World, effects, ids, sent, until};
 enum Version {
     Old,
     New,
+    /// Another program with the new version's routes.
+    Job,
 }
 
 async fn log(tx: &mut PgConnection, effect: String) -> sqlx::Result<()> {
@@ -78,13 +80,16 @@ impl Deployment {
 
     async fn start(&self, version: Version, consumer: Consumer) -> Replica {
         let mut routes = consumer.on("#", existing);
-        if version == Version::New {
+        if version != Version::Old {
             routes = routes.on("#", added);
         }
         let tenant = idem::Tenant::new(&self.world.setup.name).unwrap();
         let service: Service<Postgres, Version> = Service::new(&self.pool, "consumers").state(version);
         // Other tests in this process have databases without a tenant.
         let service = service
+            .program(if version == Version::Job { "job" } else { "shop" })
+            // Both versions contain the handler `added`.
+            .accept("added:c0f2235821bb")
             .tenant(&tenant)
             .waive("durability")
             .waive("tenants")
@@ -165,4 +170,23 @@ async fn p19_a_newly_deployed_handler_gets_messages_in_order_despite_lost_rabbit
     tokio::time::sleep(Duration::from_millis(500)).await;
     world.to_broker.up();
     deployment.finish(old, &messages).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p20_on_nats_a_job_with_the_services_handler_and_one_more_gets_the_messages_of_its_absence() {
+    let deployment = Deployment::new(Kind::Nats).await;
+    let messages = in_one_partition(20);
+    deployment.start(Version::Job, deployment.consumer()).await.stop().await;
+    let an_hour_passes = "UPDATE idem_processes SET started_at = started_at - 3600000, seen_at = seen_at - 3600000";
+    sqlx::query(an_hour_passes).execute(&deployment.pool).await.unwrap();
+
+    let service = deployment.start(Version::Old, deployment.consumer()).await;
+    deployment.world.publish(&messages).await;
+    deployment.until_applied("existing", messages.len()).await;
+    service.stop().await;
+    let job = deployment.start(Version::Job, deployment.consumer()).await;
+    deployment.until_applied("added", messages.len()).await;
+    job.stop().await;
+    assert_eq!(deployment.applied_by("existing").await, ids(&messages));
+    assert_eq!(deployment.applied_by("added").await, ids(&messages));
 }

@@ -134,6 +134,7 @@ impl ReplicaSection {
 fn processes_table(processes: &[&Process]) -> text::Table {
     let mut table = text::Table::new(&[
         ("service", Align::Left),
+        ("program", Align::Left),
         ("host", Align::Left),
         ("pid", Align::Right),
         ("version", Align::Left),
@@ -155,6 +156,7 @@ fn processes_table(processes: &[&Process]) -> text::Table {
         };
         table.row([
             text::shown(&process.service),
+            text::shown(process.program.as_deref().unwrap_or("-")),
             text::shown(&report.host),
             report.pid.to_string(),
             text::shown(&report.version),
@@ -198,6 +200,7 @@ fn process(process: &Process) -> Value {
 
     json!({
         "service": process.service,
+        "program": process.program,
         "host": process.report.host,
         "pid": process.report.pid,
         "version": process.report.version,

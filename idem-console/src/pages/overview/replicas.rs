@@ -177,7 +177,9 @@ fn process(visit: &Visit, process: &Process) -> Markup {
             div.main {
                 strong.title { (name(&report.host)) " " (badge(tone, label)) }
                 p.faint.small {
-                    (name(&process.service)) " · " (name(&report.version)) " · pid " (report.pid)
+                    (name(&process.service))
+                    @if let Some(program) = &process.program { " · program " (name(program)) }
+                    " · " (name(&report.version)) " · pid " (report.pid)
                     @if process.consumers.is_empty() { " · takes no messages" }
                     @if !process.presence.is_live() { " · last seen " (duration(process.silence)) " ago" }
                 }

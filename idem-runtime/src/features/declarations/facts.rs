@@ -12,7 +12,7 @@ use crate::backend::tables::{EFFECTS, INBOX_TABLE, LETTERS};
 use crate::error::Error;
 use crate::features::declarations::declaration::Address;
 use crate::features::declarations::program::Program;
-use crate::features::declarations::record::RecordEntry;
+use crate::features::declarations::record::{RecordEntry, Role};
 use crate::features::declarations::table::{Snapshot, failed};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -21,7 +21,7 @@ use crate::registry::retain::Retain;
 
 /// For how many milliseconds after its recorded start a process counts as running, although it has not yet written its
 /// first heartbeat to `idem_processes`.
-const TIME_TO_REPORT: i64 = 15_000;
+pub(super) const TIME_TO_REPORT: i64 = 15_000;
 
 /// After this many minutes, which are 30 days, a message is taken not to come again, unless its handler's `retain` is a
 /// longer time.
@@ -64,6 +64,8 @@ pub(super) struct Fleet {
     /// Whether the tables with the processes' heartbeats can be used. If not, nothing is known about running processes.
     pub(super) is_known: bool,
     processes: BTreeMap<i64, Liveness>,
+    /// What each process routes, also those that have ended.
+    pub(super) workers: Vec<Worker>,
     /// The consumer name and the address of each handler in processes that started without recording their
     /// declarations.
     pub(super) undeclared: BTreeSet<(String, Address)>,
@@ -73,6 +75,12 @@ pub(super) struct Fleet {
     pub(super) paused: BTreeSet<Address>,
     /// For each service and inbox, the senders of the processes that run, or have run during this deploy.
     pub(super) senders: BTreeMap<(String, String), BTreeSet<String>>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Worker {
+    pub(super) role: Role,
+    pub(super) is_running: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -315,6 +323,10 @@ impl Fleet {
             .collect()
     }
 
+    pub(super) fn has_reported(&self, id: i64) -> bool {
+        self.processes.contains_key(&id)
+    }
+
     fn liveness(&self, id: i64, entry: &RecordEntry, now: i64) -> Liveness {
         match self.processes.get(&id) {
             Some(liveness) => *liveness,
@@ -366,17 +378,26 @@ impl Fleet {
                 }
             }
 
-            // If a process started without recording its declarations, only its report tells which handlers it runs.
-            if process.report.is_declared {
-                continue;
-            }
-            fleet.has_undeclared = true;
+            let mut routed = BTreeSet::new();
             for consumer in &process.consumers {
                 for handler in &consumer.handlers {
-                    let address = convert(process.address(consumer));
-                    fleet.undeclared.insert((handler.consumer.clone(), address));
+                    routed.insert((handler.consumer.clone(), convert(process.address(consumer))));
                 }
             }
+
+            // If a process started without recording its declarations, only its report tells which handlers it runs.
+            if !process.report.is_declared {
+                fleet.has_undeclared = true;
+                fleet.undeclared.extend(routed.iter().cloned());
+            }
+            fleet.workers.push(Worker {
+                role: Role {
+                    program: process.report.program.clone(),
+                    routed,
+                    unrouted: process.report.unrouted.clone(),
+                },
+                is_running: process.presence.is_live(),
+            });
         }
         fleet.paused = replicas
             .pauses

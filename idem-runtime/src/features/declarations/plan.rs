@@ -14,6 +14,7 @@ use crate::features::declarations::prefixes::NewPrefix;
 use crate::features::declarations::program::{NewDeclaration, Program};
 use crate::features::declarations::record::{EntryStatus, THE_PROGRAM};
 use crate::features::declarations::refusal::{Refusal, how_to_accept};
+use crate::features::declarations::rules::roles::{self, Clash};
 use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
 use crate::features::declarations::table::Snapshot;
 use crate::features::declarations::web_senders::{self, Rename};
@@ -95,6 +96,7 @@ pub(super) fn plan(
     for rename in web_senders::record(program, facts, &mut next) {
         decisions.decide_rename(rename, program, stored);
     }
+    let clashes = roles::clashes(program, &facts.fleet, &mut next);
     let comparison = Comparison::new(program, &declared, &next, facts);
     let mut hazards = keys::hazards(&comparison);
     hazards.extend(ids::hazards(&comparison));
@@ -104,6 +106,9 @@ pub(super) fn plan(
     hazards.extend(addresses::hazards(&comparison, &mut decisions.findings));
     for hazard in &hazards {
         decisions.decide(hazard, &comparison, stored, purpose);
+    }
+    for clash in clashes {
+        decisions.decide_clash(clash, &hazards, &comparison);
     }
     for prefix in prefixes {
         decisions.decide_prefix(prefix, &comparison);
@@ -275,6 +280,30 @@ impl Decisions {
         }
     }
 
+    /// Refuses a worker that looks like another role, unless the change is accepted. If another rule has found that one of the other
+    /// worker's handlers was replaced, the name of that change stands for both.
+    fn decide_clash(&mut self, clash: Clash, hazards: &[Hazard<'_>], comparison: &Comparison<'_>) {
+        let replacements = hazards
+            .iter()
+            .filter(|hazard| clash.lacking.contains(hazard.old.consumer));
+        let names: Vec<&String> = replacements
+            .map(|hazard| &hazard.change)
+            .chain([&clash.change])
+            .collect();
+        let is_accepted =
+            |name: &&String| comparison.program.accepted.contains(name) || comparison.stored.is_accepted(name);
+        if names.iter().any(is_accepted) {
+            // Record this even if the other worker has stopped, because a rollback has no `accept` in its code.
+            self.accepted.insert(clash.change, clash.description);
+        } else if clash.is_unsafe {
+            self.has_lasting_refusal |= !clash.is_running;
+            self.findings.push(clash.error());
+            if !names.iter().any(|name| self.refused.contains_key(*name)) {
+                self.refused.insert(clash.change, clash.description);
+            }
+        }
+    }
+
     /// Refuses the start unless the change is accepted.
     fn decide_rename(&mut self, rename: Rename, program: &Program, stored: &Snapshot) {
         if program.accepted.contains(&rename.change) || stored.is_accepted(&rename.change) {
@@ -297,7 +326,7 @@ impl Decisions {
         }
         self.findings.retain(|finding| finding.severity == Severity::Error);
         let refusal = Refusal {
-            report: Report::new(self.findings),
+            report: Report::new(without_repeats(self.findings)),
             changes: self.refused.into_keys().collect(),
         };
         StartPlan {

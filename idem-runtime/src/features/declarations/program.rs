@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::features::declarations::declaration::{Address, Declaration, Route, normal_form_part};
+use crate::features::declarations::record::Role;
 use crate::registry::Handler;
 
 /// A program's handlers, routes and settings. A `Service` and [`declare`](crate::declare()) fill this in.
@@ -10,6 +11,8 @@ use crate::registry::Handler;
 pub struct Program {
     /// The deployment's name.
     pub namespace: String,
+    /// The name under which the workers of one program count as its versions. Without one, no roles are compared.
+    pub name: Option<String>,
     /// The name of the pool's tenant.
     pub tenant: Option<String>,
     /// Every handler that is linked. One binary may have several roles, each of which routes only some.
@@ -52,6 +55,7 @@ impl Program {
     pub fn new(namespace: &str, handlers: Vec<&'static Handler>) -> Self {
         Self {
             namespace: namespace.to_owned(),
+            name: None,
             tenant: None,
             handlers,
             routes: None,
@@ -103,6 +107,28 @@ impl Program {
             Some(routes) => routes.iter().map(|(handler, _)| handler.consumer).collect(),
             None => self.handlers.iter().map(|handler| handler.consumer).collect(),
         }
+    }
+
+    /// Returns the consumers of the handlers that the program contains, but does not route.
+    #[must_use]
+    pub fn unrouted(&self) -> BTreeSet<String> {
+        let routed = self.owned();
+        let all = self.handlers.iter().map(|handler| handler.consumer);
+        all.filter(|name| !routed.contains(name)).map(str::to_owned).collect()
+    }
+
+    /// Returns `None` unless the program is a worker with a name.
+    pub(super) fn role(&self) -> Option<Role> {
+        if !self.consumes {
+            return None;
+        }
+        let routes = self.routes.iter().flatten();
+        let routed = routes.map(|(handler, route)| (handler.consumer.to_owned(), route.address.clone()));
+        Some(Role {
+            program: Some(self.name.clone()?),
+            routed: routed.collect(),
+            unrouted: self.unrouted(),
+        })
     }
 
     /// The senders whose webhooks reach this address through this program.

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::features::declarations::declaration::{Address, Declaration};
 use crate::registry::recorded::RecordedWindows;
 
-/// The consumer name under which the outbox's record is stored. That record holds an owner, and the webhooks' senders. The name cannot
-/// collide, because no real consumer's name is empty.
+/// The consumer name under which the outbox's record is stored. That record holds an owner, and what concerns no single handler. The name
+/// cannot collide, because no real consumer's name is empty.
 pub(crate) const OUTBOX: &str = "";
 
 /// Everything that is recorded about one consumer: its owner, its current and earlier declarations, and its retention
@@ -41,6 +41,9 @@ pub(crate) struct ConsumerRecord {
     /// In the outbox's record, the senders that have sent a live event.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) live_senders: BTreeSet<LiveSender>,
+    /// In the outbox's record, the workers that have just started, and may not have reported yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) starts: Vec<Start>,
 }
 
 impl ConsumerRecord {
@@ -78,6 +81,27 @@ pub(crate) struct InboxSenders {
 pub(crate) struct LiveSender {
     pub(crate) namespace: String,
     pub(super) sender: String,
+}
+
+/// The start of a worker.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Start {
+    pub(super) process: i64,
+    /// In milliseconds since 1970.
+    pub(super) at: i64,
+    pub(super) role: Role,
+}
+
+/// What a worker does with the handlers that its executable contains.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Role {
+    /// The name of its program. Releases before 0.2.0 have stored none.
+    pub(super) program: Option<String>,
+    /// Each routed handler's `consumer`, with each of its sources.
+    pub(super) routed: BTreeSet<(String, Address)>,
+    pub(super) unrouted: BTreeSet<String>,
 }
 
 /// A pattern that no longer leads to a handler, although messages may have been waiting for it.

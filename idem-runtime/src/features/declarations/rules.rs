@@ -6,6 +6,7 @@ pub(super) mod arrivals;
 pub(super) mod ids;
 pub(super) mod keys;
 pub(super) mod owners;
+pub(super) mod roles;
 pub(super) mod routes;
 pub(super) mod senders;
 pub(super) mod transfers;

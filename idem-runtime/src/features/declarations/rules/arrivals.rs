@@ -17,8 +17,8 @@ use crate::registry::retain::Retain;
 use crate::util::finding::Finding;
 
 const KEEP_THE_CONSUMER: &str = "if the new handler replaces the old one, give it the old `consumer` and key. If the \
-    two are unrelated, accept the change. If two programs are meant to run side by side, give each an inbox or a queue \
-    of its own: on a shared one, a program loses its messages whenever only the other is running";
+    two are unrelated, accept the change. Do that too for a second program that is meant to run beside the first, \
+    and give it a name of its own with `Service::program`";
 
 const SAFE_SPLIT: &str = "to move work out of a handler, let that handler publish an event, and do the work in a handler for \
     that event";

@@ -6,13 +6,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;
 use crate::features::replicas::report::Presence::{self, Running, Silent, Stopped};
-use crate::features::replicas::report::{Handler, Report};
+use crate::features::replicas::report::{Handler, Report, Route};
+use crate::features::replicas::unnamed;
 
 const NOW: u64 = 100_000;
 
 /// A worker that started and last reported this many seconds ago. Each word is a handler with its patterns, as in `a:paid`. By
-/// default, its name is its only pattern.
+/// default, its name is its only pattern. A prefix such as `job/` names the program, and `?/` stands for a row of 0.1.9.
 fn worker(handlers: &str, presence: Presence, uptime: u64, silence: u64) -> Process {
+    let (program, handlers) = handlers.split_once('/').unwrap_or(("app", handlers));
+    let program = (program != "?").then(|| program.to_owned());
     let handler = |word: &str| {
         let (name, patterns) = word.split_once(':').unwrap_or((word, word));
         Handler {
@@ -25,6 +28,7 @@ fn worker(handlers: &str, presence: Presence, uptime: u64, silence: u64) -> Proc
     Process {
         id: 0,
         service: "shop".to_owned(),
+        program: program.clone(),
         presence,
         started: UNIX_EPOCH + Duration::from_secs(NOW - uptime),
         silence: Duration::from_secs(silence),
@@ -35,7 +39,10 @@ fn worker(handlers: &str, presence: Presence, uptime: u64, silence: u64) -> Proc
             handlers: handlers.split(' ').map(handler).collect(),
             ..Consumer::default()
         }],
-        report: Report::default(),
+        report: Report {
+            program,
+            ..Report::default()
+        },
     }
 }
 
@@ -63,7 +70,7 @@ fn assert_owed<'a>(cases: impl IntoIterator<Item = (&'a str, Vec<Process>, &'a [
     let mut wrong = Vec::new();
     for (case, all, expected) in cases {
         let all = numbered(all);
-        let creditors = creditors(&all[0], &Programs::new(&all));
+        let creditors = creditors(&all[0], &all);
         let owed: Vec<i64> = creditors.iter().map(|process| process.id).collect();
         if owed != expected {
             wrong.push(format!("{case}: {owed:?} instead of {expected:?}"));
@@ -75,16 +82,16 @@ fn assert_owed<'a>(cases: impl IntoIterator<Item = (&'a str, Vec<Process>, &'a [
 #[test]
 #[rustfmt::skip]
 fn p19_a_worker_owes_programs_that_are_away_and_newer_web_processes_but_no_replaced_version() {
-    let own = || worker("a", Running, 1000, 0);
+    let own = || live("a");
     let cases: [(&str, Vec<Process>, &[i64]); 13] = [
         ("a running version", vec![own(), worker("a b", Running, 5000, 1)], &[1]),
         ("the version that it replaces", vec![own(), worker("a b", Stopped, 5000, 500)], &[]),
         ("a version that has crashed", vec![own(), worker("a b", Silent, 5000, 599)], &[1]),
         ("the same after ten minutes", vec![own(), worker("a b", Silent, 5000, 600)], &[]),
         ("a newer version that may be restarting", vec![own(), worker("a b", Stopped, 500, 20)], &[1]),
-        ("another program that has stopped", vec![own(), worker("b", Stopped, 5000, 1)], &[1]),
-        ("the same after a day", vec![own(), worker("b", Silent, 99_000, 86_400)], &[1]),
-        ("only its last version", vec![own(), worker("b c", Stopped, 9000, 5900), worker("b", Stopped, 6000, 4000)], &[2]),
+        ("another program that has stopped", vec![own(), worker("job/b", Stopped, 5000, 1)], &[1]),
+        ("the same after a day", vec![own(), worker("job/b", Silent, 99_000, 86_400)], &[1]),
+        ("only its last version", vec![own(), worker("job/b c", Stopped, 9000, 5900), worker("job/b", Stopped, 6000, 4000)], &[2]),
         ("a newer web process", vec![own(), web("a b", Running, 10, 1)], &[1]),
         ("the same after a restart", vec![restarted(worker("a", Running, 5, 0), 1000), web("a b", Running, 10, 1)], &[1]),
         ("an old web process that has restarted", vec![own(), restarted(web("a b", Running, 10, 1), 5000)], &[]),
@@ -94,120 +101,101 @@ fn p19_a_worker_owes_programs_that_are_away_and_newer_web_processes_but_no_repla
     assert_owed(cases);
 }
 
-#[test]
-#[rustfmt::skip]
-fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_by_side() {
-    let own = |handlers| worker(handlers, Running, 1000, 0);
-    let stopped_for_it = |handlers| worker(handlers, Stopped, 5000, 990);
-    let just_stopped = |handlers| worker(handlers, Stopped, 5000, 590);
-    let stopped_for_it_late = |handlers| worker(handlers, Stopped, 5000, 1);
-    let cases: [(&str, Vec<Process>, &[i64]); 12] = [
-        ("a rewritten handler", vec![own("a:paid"), just_stopped("b:paid")], &[]),
-        ("one with another type too", vec![own("a:paid"), stopped_for_it("b:paid,sent")], &[1]),
-        ("a wildcard that may be a new program's", vec![own("a:order.*"), just_stopped("b:order.paid")], &[1]),
-        ("the same after ten minutes", vec![own("a:order.*"), stopped_for_it("b:order.paid")], &[]),
-        ("a script that takes everything", vec![own("a:#"), stopped_for_it("b:paid")], &[1]),
-        ("a rewritten handler that takes everything", vec![own("a:#"), just_stopped("b:#")], &[]),
-        ("a program after its first short run", vec![own("a:paid"), worker("b:paid", Stopped, 700, 650)], &[1]),
-        ("a program with the same type", vec![own("a:paid"), worker("b:paid", Stopped, 5000, 1)], &[1]),
-        ("a program that shares a handler", vec![own("a"), worker("a b", Stopped, 5000, 1)], &[1]),
-        ("a long canary that has added a handler", vec![own("a b"), stopped_for_it_late("a")], &[]),
-        ("one that has only run beside the last version", vec![own("a c"), stopped_for_it("a b"), stopped_for_it("a c d")], &[1]),
-        ("a rewrite that fits two programs", vec![own("c:paid"), stopped_for_it("a:paid"), stopped_for_it("b:paid")], &[1, 2]),
-    ];
-    assert_owed(cases);
+fn live(handlers: &str) -> Process {
+    worker(handlers, Running, 1000, 0)
+}
+
+fn gone(handlers: &str, silence: u64) -> Process {
+    worker(handlers, Stopped, 5000, silence)
+}
+
+fn on_pdfs(mut process: Process) -> Process {
+    "inbox pdfs".clone_into(&mut process.consumers[0].queue);
+    process
 }
 
 #[test]
 #[rustfmt::skip]
-fn p20_a_program_that_comes_and_goes_or_is_stopped_is_not_taken_for_a_rewritten_handler() {
-    let old = |process| restarted(process, 90_000);
-    let gone = |uptime, silence| old(worker("b:paid", Stopped, uptime, silence));
-    let own = |uptime| old(worker("a:paid", Running, uptime, 0));
-    let cases: [(&str, Vec<Process>, &[i64]); 8] = [
-        ("a job that runs for two minutes each hour", vec![own(50_000), gone(1000, 880)], &[1]),
-        ("its first run", vec![own(50_000), worker("b:paid", Stopped, 1000, 880)], &[1]),
-        ("a restart soon after that", vec![own(60), worker("b:paid", Stopped, 300, 180), old(worker("a:paid", Stopped, 50_000, 50))], &[1]),
-        ("the same after a restart", vec![own(100), gone(1000, 880), old(worker("a:paid", Stopped, 50_000, 90))], &[1]),
-        ("a stopped program, without the rows that ran beside it", vec![own(5000), gone(90_000, 20_000)], &[1]),
-        ("a handler that was rewritten back then", vec![restarted(own(5000), 20_100), gone(90_000, 20_000)], &[]),
-        ("a rewrite that was rolled back", vec![own(1000), gone(5000, 900)], &[]),
-        ("two programs that take turns", vec![own(100), gone(5000, 2000), old(worker("a:paid", Stopped, 90_000, 4900))], &[1]),
-    ];
-    assert_owed(cases);
-}
-
-#[test]
-#[rustfmt::skip]
-fn p20_a_third_set_of_routes_neither_replaces_a_program_nor_brings_a_replaced_version_back() {
-    let live = |handlers, uptime| worker(handlers, Running, uptime, 0);
-    let gone = |handlers, uptime, silence| worker(handlers, Stopped, uptime, silence);
+fn p20_a_worker_is_replaced_by_its_own_program_or_by_one_with_all_of_its_routes_and_only_on_their_sources() {
+    let mut on_both = gone("job/b", 900);
+    on_both.consumers.extend(on_pdfs(live("c")).consumers);
+    let mut waiving = live("a");
+    waiving.report.waives_shared_source = true;
     let cases: [(&str, Vec<Process>, &[i64]); 11] = [
-        ("a job that starts just before the service", vec![live("a:paid", 100), gone("b:paid", 105, 50)], &[1]),
-        ("a frequent job while the service is stopped", vec![live("b:paid", 10), gone("a:paid", 9000, 60), gone("b:paid", 310, 300)], &[1]),
-        ("a restart during such a job's run", vec![live("a:paid", 50), gone("b:paid", 60, 10), gone("a:paid", 9000, 40), gone("b:paid", 360, 300)], &[1]),
-        ("two jobs in a row", vec![live("a:paid x", 9000), gone("b:paid", 300, 200), gone("c:paid", 190, 100)], &[1, 2]),
-        ("two jobs that take turns", vec![live("c:paid", 60), gone("b:paid", 4000, 3900)], &[1]),
-        ("a job after a program has stopped", vec![live("a:paid x", 9000), gone("b:paid", 8000, 50), live("c:paid", 40)], &[1, 2]),
-        ("a deploy after a job's first run", vec![live("a:paid x", 60), gone("b:paid", 300, 180), gone("a:paid", 9000, 50)], &[1]),
-        ("a split", vec![live("a y", 5000), live("b", 5000), gone("a x b", 9000, 4990)], &[1]),
-        ("one whose halves share a handler", vec![live("s a y", 5000), live("s b", 5000), gone("s a x b", 9000, 4990)], &[1]),
-        ("a version that drops a shared handler", vec![live("a y", 5000), live("s b", 5100), gone("s a x", 5100, 4990)], &[1]),
-        ("a trial that has moved in", vec![live("a y", 60), gone("y", 5000, 4900), gone("a x", 9000, 50)], &[]),
+        ("a rewritten handler", vec![live("a:paid"), gone("b:paid", 1)], &[]),
+        ("a long canary that has removed one", vec![live("a"), gone("a b", 1)], &[]),
+        ("a program with the same type", vec![live("a:paid"), gone("job/b:paid", 900)], &[1]),
+        ("one with all handlers and one more", vec![live("a"), gone("job/a b", 900)], &[1]),
+        ("one with a wider route", vec![live("a"), gone("job/a:a,b", 900)], &[1]),
+        ("a former name", vec![live("a b"), gone("old/a", 600)], &[]),
+        ("the same before ten minutes", vec![live("a b"), gone("old/a", 599)], &[1]),
+        ("a program beside a waiver", vec![waiving, gone("job/b", 900)], &[1]),
+        ("a program whose name also runs on another source", vec![live("a"), gone("job/b", 900), on_pdfs(live("job/c"))], &[1, 2]),
+        ("the same if it has read both", vec![live("a"), on_both, on_pdfs(live("job/c"))], &[1, 2]),
+        ("a row without a name", vec![live("a"), gone("?/a b", 900)], &[1]),
     ];
     assert_owed(cases);
+}
+
+#[test]
+fn p19_keys_wait_for_a_version_that_may_be_restarting_but_not_for_another_program() {
+    let own = live("a");
+    assert!(gone("a:a,b", 599).holds_keys_of(&own));
+    assert!(!gone("a:a,b", 600).holds_keys_of(&own));
+    assert!(!gone("job/a:a,b", 1).holds_keys_of(&own));
+}
+
+/// Adds the evidence that 0.1.9 has stored about another program's handler.
+fn beside(handler: &str, mut process: Process) -> Process {
+    process.report.evidence.foreign_routes.push(Route {
+        handler: handler.to_owned(),
+        pattern: None,
+    });
+    process
 }
 
 #[test]
 #[rustfmt::skip]
-fn p20_a_second_program_stays_owed_through_the_deploys_and_restarts_of_the_first() {
-    let live = |handlers, uptime| worker(handlers, Running, uptime, 0);
-    let gone = |handlers, uptime, silence| worker(handlers, Stopped, uptime, silence);
-    let mut elsewhere = live("c", 9000);
-    elsewhere.consumers[0].queue = "inbox pdfs".to_owned();
-    elsewhere.report.waives_shared_source = true;
-    let cases: [(&str, Vec<Process>, &[i64]); 7] = [
-        ("a deploy that drops their shared handler", vec![live("a:paid", 130), gone("s:paid b:paid", 9000, 10), gone("s:paid a:paid", 9000, 120)], &[1]),
-        ("a restart during a job's long run", vec![live("a:paid", 400), gone("b:paid", 750, 30), gone("a:paid", 9000, 390)], &[1]),
-        ("a deploy during such a run", vec![live("a:paid x", 400), gone("b:paid", 750, 30), gone("a:paid", 9000, 410)], &[1]),
-        ("a rewrite that has run alone before its rollback", vec![live("a:paid", 400), gone("b:paid", 1500, 390), gone("a:paid", 9000, 1490)], &[]),
-        ("two short jobs in their second round", vec![live("a:paid", 10), gone("b:paid", 3420, 3360), gone("a:paid", 3600, 3540)], &[1]),
-        ("a long job that is late for a short one", vec![live("a:paid", 10), gone("b:paid", 2400, 300), gone("a:paid", 86_400, 86_340), gone("b:paid", 88_800, 87_900)], &[1]),
-        ("a waiver on another source", vec![live("a", 9000), gone("b", 5000, 4000), elsewhere], &[1, 2]),
+fn p17_the_first_worker_of_a_program_names_the_rows_of_its_earlier_versions_and_no_others() {
+    let mut role = live("s a");
+    role.report.unrouted.insert("b".to_owned());
+    let mut misnamed = live("?/s a");
+    misnamed.program = Some("job".to_owned());
+    let cases: [(&str, Vec<Process>, &[i64]); 10] = [
+        ("one program", vec![live("a"), live("?/a x"), gone("?/a y", 900)], &[1, 2]),
+        ("two that share a type", vec![live("a:paid"), live("?/a:paid"), gone("?/b:paid", 900)], &[1]),
+        ("two that share a handler", vec![live("s a"), beside("b", live("?/s a")), beside("a", gone("?/s b", 900))], &[1]),
+        ("one with all handlers and one more", vec![live("a"), beside("b", live("?/a")), gone("?/a b", 900)], &[1]),
+        ("an older version beside another program", vec![live("s a"), beside("b", gone("?/s a x", 900)), gone("?/s b", 900)], &[1]),
+        ("a running role of the same executable", vec![role.clone(), live("?/s b")], &[]),
+        ("a version whose route was switched off", vec![role, gone("?/s a b", 900)], &[1]),
+        ("a program that has run since the upgrade", vec![live("a"), gone("a", 1), gone("?/a b", 900)], &[]),
+        ("a row that another program has taken", vec![live("s a"), misnamed], &[1]),
+        ("another source", vec![live("a"), on_pdfs(live("?/a"))], &[]),
     ];
-    assert_owed(cases);
+    for (case, all, expected) in cases {
+        let all = numbered(all);
+        let named = unnamed::earlier_versions(&all[0], &all[1..]);
+        assert_eq!(Vec::from_iter(named.iter().map(|row| row.id)), expected, "{case}");
+    }
 }
 
 #[test]
-fn p20_an_old_replica_that_starts_during_a_rewrite_is_no_sign_of_a_second_program() {
-    let all = numbered(vec![
-        worker("a:paid", Running, 0, 0),
-        worker("a:paid", Running, 9000, 0),
-        worker("b:paid", Running, 60, 1),
-    ]);
-    assert!(Programs::new(&all).evidence(&all[0]).is_empty());
-}
-
-#[test]
-fn p20_a_long_canary_that_added_a_handler_does_not_keep_a_later_version_from_replacing_it() {
-    let all = numbered(vec![
-        worker("a rewritten:paid", Running, 1000, 0),
-        worker("a added:paid", Stopped, 50_000, 990),
-        worker("a", Stopped, 90_000, 48_000),
-    ]);
-    assert_eq!(creditors(&all[0], &Programs::new(&all)).len(), 0);
+fn p17_an_upgrade_removes_the_replaced_versions_of_a_program_that_is_away() {
+    let away = [gone("?/s b z", 4000), beside("a", gone("?/s b", 900))];
+    let all = numbered([&away[..], &[beside("b", live("?/s a"))]].concat());
+    assert_eq!(unnamed::replaced(&all), [0]);
 }
 
 #[test]
 #[rustfmt::skip]
 fn p19_a_dismissal_spares_a_program_that_is_away_unless_only_that_can_be_meant() {
-    let live = || worker("a", Running, 1000, 0);
-    let away = |handlers| worker(handlers, Stopped, 5000, 30);
+    let away = |handlers| gone(handlers, 30);
     let cases: [(&str, Vec<Process>, &[i64]); 5] = [
-        ("one program is away", vec![live(), away("b"), worker("b c", Stopped, 9000, 4990)], &[]),
-        ("two are", vec![live(), away("b"), away("c")], &[1, 2]),
-        ("one is, beside a crashed replica", vec![live(), away("b"), worker("a", Silent, 5000, 30)], &[1]),
-        ("one is, beside a replaced version", vec![live(), away("b"), worker("a c", Stopped, 5000, 900)], &[]),
+        ("one program is away", vec![live("a"), away("job/b"), worker("job/b c", Stopped, 9000, 4990)], &[]),
+        ("two are", vec![live("a"), away("job/b"), away("script/c")], &[1, 2]),
+        ("one is, beside a crashed replica", vec![live("a"), away("job/b"), worker("a", Silent, 5000, 30)], &[1]),
+        ("one is, beside a replaced version", vec![live("a"), away("job/b"), worker("a c", Stopped, 5000, 900)], &[]),
         ("the only program is", vec![away("a"), worker("a b", Stopped, 100, 30)], &[]),
     ];
     for (case, all, expected) in cases {

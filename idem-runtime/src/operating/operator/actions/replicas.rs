@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::backend::Backend;
 use crate::backend::letters::span;
+use crate::backend::syntax::one_of;
 use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -11,15 +12,13 @@ use crate::features::dead_letters::queries::read_all;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Subject;
 use crate::features::replicas::Process;
-use crate::features::replicas::member::LEASE;
 use crate::features::replicas::owed::{away_but_not_meant, gone_with_handler};
 use crate::features::replicas::statements::name;
-use crate::features::replicas::{Address, Pause, PauseOptions, Replicas, dismissal};
+use crate::features::replicas::{Address, Pause, PauseOptions, Replicas};
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
 use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::connection::ConnectionGuard;
-use crate::util::sqlx_internals::sleep;
 
 /// The maximum length of the reason for a pause.
 const MOST_BYTES: usize = 500;
@@ -114,8 +113,7 @@ impl<DB: Backend> Actions<DB> {
 
     /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then
     /// stop keeping messages for the handlers of those processes, and the processes are no longer reported as missing.
-    /// A process that is still alive reappears with its next report. In a service with several programs, this waits five
-    /// seconds for the workers to notice.
+    /// A process that is still alive reappears with its next report.
     ///
     /// If a whole program is away from a source that it shares, and another one has something to dismiss too, the first may
     /// come back. Its processes stay, as [`Disposition::Away`], until you [name it](Self::dismiss_program).
@@ -124,7 +122,7 @@ impl<DB: Backend> Actions<DB> {
         let spared = away_but_not_meant(&all);
         let gone = all.iter().filter(|process| !process.presence.is_live());
         let (away, gone): (Vec<_>, Vec<_>) = gone.partition(|process| spared.contains(&process.id));
-        let mut applied = self.dismiss(&gone, &all).await?;
+        let mut applied = self.dismiss(&gone).await?;
         let away = away.iter().map(|process| (process.id, Disposition::Away));
         applied.items.extend(away);
         Ok(applied)
@@ -139,7 +137,7 @@ impl<DB: Backend> Actions<DB> {
             let what = format!("no stopped or silent process has the handler `{handler}`");
             return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         }
-        self.dismiss(&gone, &all).await
+        self.dismiss(&gone).await
     }
 
     async fn processes_of(&self, service: Option<&str>) -> Result<Vec<Process>, Error> {
@@ -148,20 +146,14 @@ impl<DB: Backend> Actions<DB> {
         Ok(all)
     }
 
-    async fn dismiss(&self, gone: &[&Process], all: &[Process]) -> Result<Applied, ActionError> {
+    async fn dismiss(&self, gone: &[&Process]) -> Result<Applied, ActionError> {
         if gone.is_empty() {
             return Ok(Applied::new(true));
         }
         let ids: Vec<i64> = gone.iter().map(|process| process.id).collect();
-        let statements = dismissal::statements(DB::SYNTAX, all, &ids);
-        let mut applied = self.change_replicas(statements, Action::Dismiss, None, "").await?;
+        let delete = format!("DELETE FROM idem_processes WHERE {}", one_of("id", &ids));
+        let mut applied = self.change_replicas(delete, Action::Dismiss, None, "").await?;
         applied.items = ids.into_iter().map(|id| (id, Disposition::Done)).collect();
-
-        // A worker keeps what it knows about a program until a report finds the rows gone. If the same routes started
-        // again before then, it would go on taking them for another program's.
-        if all.iter().any(Process::knows_other_programs) {
-            sleep(LEASE).await;
-        }
         Ok(applied)
     }
 

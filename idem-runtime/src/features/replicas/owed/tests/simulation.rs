@@ -1,25 +1,29 @@
 //! Deploys, stops and kills programs at random, and checks whom each worker owes messages. The oracle is each process's true
-//! program, which the rule does not know.
+//! program. The rule only knows its name, which may change, and which a program on another source may have too.
 
 use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
 use super::*;
-use crate::features::replicas::report::{Evidence, SILENT_AFTER};
+use crate::features::replicas::report::SILENT_AFTER;
 
-/// The versions of a program whose only handler is rewritten.
-const REWRITTEN: &[&str] = &["a:paid", "x:paid"];
-
-/// Pairs of programs on one source, each with the versions that may follow each other. A web process belongs to the first.
-const SERVICES: [[&[&str]; 2]; 6] = [
-    [&["a", "a x", "a y"], &["b", "b z"]],
-    [REWRITTEN, &["b", "b z"]],
-    [REWRITTEN, &["b:#", "b:# z"]],
-    // The programs share a type, or a handler.
-    [&["a:paid", "a:paid x"], &["b:paid", "b:paid z"]],
-    [&["s a", "s a x", "s a:a,wider"], &["s b", "s b z"]],
-    [&["s a", "s a x"], &["s"]],
+/// The programs of a service, each with the versions that may follow each other. A web process belongs to the first.
+const SERVICES: [&[&[&str]]; 7] = [
+    &[&["a", "a x", "a y"], &["job/b", "job/b z"]],
+    // An only handler is rewritten, beside a program with its type, or with every type.
+    &[&["a:paid", "x:paid"], &["job/b:paid", "job/y:paid"], &["script/c:#"]],
+    // The programs share a handler, which they may drop or widen.
+    &[
+        &["s a", "s a x", "s a:a,wider", "a"],
+        &["job/s b", "job/s:s,wider b", "job/b"],
+    ],
+    &[&["s a", "s a x"], &["job/s"]],
+    &[&["a", "a:a,wider"], &["job/a b", "job/a:a,wider b"]],
+    // The first program changes its name.
+    &[&["a", "renamed/a"], &["job/b:a", "job/b:a z"]],
+    // Two programs have one name, but different sources.
+    &[&["a", "a x"], &["job/b", "job/y"], &["job/pdf", "job/pdf z"]],
 ];
 
 const DEPLOY_SECONDS: u64 = DEPLOY.as_secs();
@@ -35,9 +39,13 @@ struct Life {
     routes_since: u64,
     /// When it ended, and whether it was stopped and not killed.
     ended: Option<(u64, bool)>,
-    /// What it has last stored in its report.
-    evidence: Evidence,
     has_row: bool,
+}
+
+impl Life {
+    fn is_on_pdfs(&self) -> bool {
+        self.handlers.contains("pdf")
+    }
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +57,7 @@ struct World {
 }
 
 impl World {
-    /// Starts a process, which stores what it inherits, and removes the rows of those that were replaced long ago.
+    /// Starts a process, which removes the rows of those that were replaced long ago.
     fn start(&mut self, program: usize, handlers: &'static str, is_web: bool) {
         self.now += 1;
         let twins = self
@@ -64,24 +72,17 @@ impl World {
             started: self.now,
             routes_since,
             ended: None,
-            evidence: Evidence::default(),
             has_row: true,
         });
-        self.store_evidence(self.lives.len() - 1);
         let rows = self.rows();
-        let programs = Programs::new(&rows);
         for (life, row) in self.lives.iter_mut().filter(|life| life.has_row).zip(&rows) {
-            life.has_row = row.is_web() || row.silence < DEPLOY || !programs.is_obsolete(row);
+            life.has_row = row.is_web() || row.silence < DEPLOY || !row.is_replaced(&rows);
         }
         self.assert_nobody_misses_a_message();
     }
 
-    /// A process that is killed while it is idle may have stored nothing since its start.
     fn end(&mut self, index: usize, is_stopped: bool) {
         self.now += 1;
-        if is_stopped {
-            self.store_evidence(index);
-        }
         self.lives[index].ended = Some((self.now, is_stopped));
         self.now += 1;
         self.assert_nobody_misses_a_message();
@@ -122,11 +123,6 @@ impl World {
         (0..self.lives.len()).filter(is_running).collect()
     }
 
-    fn store_evidence(&mut self, index: usize) {
-        let rows = self.rows();
-        self.lives[index].evidence = Programs::new(&rows).evidence(&self.row(index));
-    }
-
     fn silence(&self, life: &Life) -> u64 {
         life.ended.map_or(0, |(at, _)| self.now - at)
     }
@@ -142,7 +138,9 @@ impl World {
         let process = if life.is_web { web } else { worker };
         let mut process = process(life.handlers, presence, self.now - life.started, silence);
         process.id = index.try_into().unwrap_or_default();
-        process.report.evidence.clone_from(&life.evidence);
+        if life.is_on_pdfs() {
+            process = on_pdfs(process);
+        }
         restarted(process, self.now - life.routes_since)
     }
 
@@ -154,13 +152,17 @@ impl World {
     /// The routes along which a message goes that this worker takes.
     fn reached_by(&self, index: usize) -> BTreeSet<String> {
         let own = self.row(index);
-        let mut reached = creditors(&own, &Programs::new(&self.rows()));
+        let mut reached = creditors(&own, &self.rows());
+        reached.retain(|other| other.shares_a_source_with(&own));
         reached.push(own);
         reached.iter().flat_map(routes).collect()
     }
 
     /// Whether the handlers of `other` would lose a message that `own` did not keep for them.
     fn expects_messages(&self, own: &Life, other: &Life) -> bool {
+        if own.is_on_pdfs() != other.is_on_pdfs() {
+            return false;
+        }
         if other.is_web {
             return other.ended.is_none() && other.routes_since > own.routes_since;
         }
@@ -197,7 +199,7 @@ fn routes(process: &Process) -> BTreeSet<String> {
 
 #[test]
 fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not_owed_for_ever() {
-    for seed in 0..300 {
+    for seed in 0..3000 {
         let mut rng = Rng::with_seed(seed);
         let programs = SERVICES[rng.usize(..SERVICES.len())];
         let version =
@@ -207,23 +209,12 @@ fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not
             ..World::default()
         };
 
-        // No rule can tell a restart of one program from its replacement, until the two have run side by side, or one that shares
-        // no handler has come and gone.
-        let first = [version(&mut rng, 0), version(&mut rng, 1)];
-        let [one, other] = first.map(|(_, handlers)| worker(handlers, Running, 0, 0));
-        if share_a_handler(&one, &other) || rng.bool() {
-            world.deploy(&first, &mut rng);
-        } else {
-            world.deploy(&first[..1], &mut rng);
-            world.start(1, first[1].1, false);
-            world.wait(rng.u64(..DEPLOY_SECONDS / 2));
-            world.end(world.lives.len() - 1, rng.bool());
-        }
-        world.wait(DEPLOY_SECONDS);
+        world.deploy(&[version(&mut rng, 0)], &mut rng);
         for _ in 0..12 {
             let running = world.running_workers();
+            let program = rng.usize(..programs.len());
             match rng.usize(..6) {
-                program @ (0 | 1) => world.deploy(&[version(&mut rng, program)], &mut rng),
+                0 | 1 => world.deploy(&[version(&mut rng, program)], &mut rng),
                 2 => world.deploy(&[version(&mut rng, 1), version(&mut rng, 0)], &mut rng),
                 3 => world.start(0, version(&mut rng, 0).1, true),
                 _ if running.is_empty() => {}
@@ -233,22 +224,16 @@ fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not
         }
 
         // End with one version of each program, and without a web process.
-        let last = [version(&mut rng, 0), version(&mut rng, 1)];
+        let last: Vec<_> = (0..programs.len()).map(|program| version(&mut rng, program)).collect();
         world.deploy(&last, &mut rng);
         world.lives.retain(|life| !life.is_web);
         world.wait(DEPLOY_SECONDS);
-        let expected = last
-            .iter()
-            .flat_map(|(_, handlers)| routes(&worker(handlers, Running, 0, 0)));
-        let mut expected: BTreeSet<String> = expected.collect();
-
-        // Beside a second program, a handler that was rewritten stays owed until it is dismissed.
-        let is_rewritten = |route: &String| programs[0] == REWRITTEN && REWRITTEN.contains(&route.as_str());
-        expected.retain(|route| !is_rewritten(route));
-        for index in world.running_workers() {
-            let mut reached = world.reached_by(index);
-            reached.retain(|route| !is_rewritten(route));
-            assert_eq!(reached, expected, "worker {index} in {world:?}");
+        let running = world.running_workers();
+        for index in &running {
+            let mut rows: Vec<Process> = running.iter().map(|other| world.row(*other)).collect();
+            rows.retain(|other| other.shares_a_source_with(&world.row(*index)));
+            let expected: BTreeSet<String> = rows.iter().flat_map(routes).collect();
+            assert_eq!(world.reached_by(*index), expected, "worker {index} in {world:?}");
         }
     }
 }
