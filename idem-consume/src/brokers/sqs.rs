@@ -31,6 +31,17 @@
 //! SQS delivers nothing more of a group while one of its messages is in flight. So under `gapless`, a version that was
 //! sent too early blocks its group. On a standard queue, an order only preserves the order of arrival.
 //!
+//! # Moving to a FIFO queue
+//!
+//! A standard queue cannot become a FIFO queue. These steps lose no message:
+//!
+//! 1. Create the FIFO queue, with a redrive policy that leads to a FIFO queue of its own.
+//! 2. Stop all producers, and start them with the new queue. They have to set a `MessageGroupId`, as idem's publisher does.
+//! 3. Wait until the old queue has no message left, whether visible, delayed or in flight.
+//! 4. Stop the old workers, and then start the new ones with the same name for the `Consumer`. If messages wait in the inbox, startup
+//!    refuses the new queue. Accept that change: under the same name, they are delivered first.
+//! 5. Run `idem dismiss`, and delete the old queue.
+//!
 //! # The redrive policy
 //!
 //! An outage costs one receive in 12 hours, because the loop holds its messages. A message that fails on its last
@@ -205,11 +216,23 @@ impl Broker for Queue {
         Box::pin(inspect::examine(&self.topology))
     }
 
-    /// There is no `producer_id`, because the `MessageDeduplicationId` may be just a hash of the body.
     fn copies_dead_letters(&self) -> bool {
         self.topology.copies_letters
     }
 
+    fn ordered_alternative(&self) -> Option<String> {
+        if self.topology.is_fifo() {
+            return None;
+        }
+        let name = &self.topology.name;
+        let declare = if self.topology.declares { ".declare()" } else { "" };
+        Some(format!(
+            "read a new FIFO queue, such as `Queue::new(client, \"{name}.fifo\"){declare}`. If `{name}` exists already, move its \
+             messages as https://docs.rs/idem-sqlx/latest/idem/sqs/index.html#moving-to-a-fifo-queue says"
+        ))
+    }
+
+    /// There is no `producer_id`, because the `MessageDeduplicationId` may be just a hash of the body.
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "aws_sqs",

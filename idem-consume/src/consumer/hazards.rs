@@ -8,6 +8,7 @@ use idem::internal::decode;
 use idem::internal::{is_nil_uuid, split_sender};
 use sqlx::error::DatabaseError;
 
+use crate::brokers::Broker;
 use crate::health::finding::Finding;
 use crate::message::id::{Headers, Id, Order};
 use crate::message::reader::{OpenEnvelope, Reader};
@@ -99,19 +100,22 @@ pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> O
     Some(Finding::warning("order", what, remedy))
 }
 
-/// Returns the warning about events with keys on a queue that cannot keep their order among several processes.
-pub(crate) fn unordered_replicas(consumer: &str, system: &str) -> Option<Finding> {
-    let remedy = match system {
-        "rabbitmq" => "move to a new queue with `declare()`",
-        "aws_sqs" => "move to a new FIFO queue",
-        // idem cannot tell what any other broker does with several processes.
-        _ => return None,
-    };
+/// Finds a consumer that has an order on a queue which cannot keep it among several processes.
+pub(crate) fn unordered_queue(consumer: &str, reader: &Reader, broker: &dyn Broker) -> Option<Finding> {
+    if reader.order == Order::Any {
+        return None;
+    }
+    let alternative = broker.ordered_alternative()?;
     let what = format!(
-        "the events from the source `{consumer}` have keys, but its queue only keeps their order within one process"
+        "the source `{consumer}` is meant to keep the order of each key, but the queue `{}` only keeps it within one process. Replicas, \
+         deploys and reconnections can reorder its messages",
+        broker.capabilities().queue
     );
-    let remedy =
-        format!("if several replicas read it, {remedy}. If the order does not matter, call `order(Order::Any)`");
+    let remedy = format!(
+        "{alternative}. If the order does not matter, use `Consumer::new({consumer:?}, queue, Id::{:?}).order(Order::Any)`, with \
+         `broker_with` in place of `broker`",
+        reader.id
+    );
     Some(Finding::warning("order", what, &remedy))
 }
 

@@ -8,4 +8,3 @@ pub(crate) mod poll;
 pub(crate) mod rate;
 pub(crate) mod schedule;
 pub(crate) mod supervisor;
-pub(crate) mod turns;

@@ -86,6 +86,13 @@ impl RabbitMq {
         self.node.kill();
     }
 
+    /// Freezes the node for this time.
+    pub fn stall(&self, time: std::time::Duration) {
+        self.node.signal("STOP");
+        std::thread::sleep(time);
+        self.node.signal("CONT");
+    }
+
     /// Shuts the node down in good order.
     pub fn stop(&mut self) {
         self.node.signal("TERM");

@@ -111,7 +111,6 @@ async fn stop_after(held: Duration, broker: &SlowBroker, prefetch: u16) {
         capacity: 1,
         lease: Duration::ZERO,
         is_ordered: true,
-        is_exclusive: false,
         cancelled: cancelled.clone(),
         budget: Budget::new(Budget::DEFAULT),
         stall_after: Duration::from_mins(1),

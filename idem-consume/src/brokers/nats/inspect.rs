@@ -12,6 +12,9 @@ use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 use crate::health::finding::Finding;
 
+/// The lowest `MaxDeliver` for an order. Each replica that gives way uses up one delivery of the messages that it holds.
+const DELIVERIES_FOR_ORDER: u32 = 10;
+
 /// Reads the stream's and the consumer's settings for the doctor. If `declare` has yet to create one of them, this uses
 /// the settings that it will get.
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
@@ -62,8 +65,26 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         // `MaxDeliver` includes the first delivery, and this field counts only redeliveries.
         delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
         losses,
+        with_order: Vec::from_iter(too_few_deliveries(&consumer)),
         ..RedeliveryInfo::default()
     })
+}
+
+/// Finds a `MaxDeliver` under which a replica has to run messages that it should have left to another.
+fn too_few_deliveries(consumer: &consumer::Config) -> Option<Finding> {
+    let limit = max_deliver(consumer)?;
+    // With one pending message, the server keeps the order itself.
+    if limit >= DELIVERIES_FOR_ORDER || consumer.max_ack_pending == 1 {
+        return None;
+    }
+    let what = format!(
+        "with a `MaxDeliver` of {limit}, messages can lose their order, because replicas use up deliveries when they take turns"
+    );
+    let remedy = format!(
+        "remove the limit with `nats consumer edit --max-deliver=-1`, and remove any call of `max_deliver`; or raise both to at least \
+         {DELIVERIES_FOR_ORDER}. If the order does not matter, call `.order(Order::Any)` on the `Consumer`"
+    );
+    Some(Finding::new(Severity::Error, "order", what, &remedy))
 }
 
 /// Returns a warning for each setting that can lose messages. `is_missing` says that the durable consumer does not

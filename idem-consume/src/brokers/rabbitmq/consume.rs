@@ -13,12 +13,11 @@ use lapin::options::BasicConsumeOptions;
 use lapin::types::FieldTable;
 use lapin::{Channel, Consumer};
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::acks::RawDelivery;
 use super::buffer::ReceiveBuffer;
 use super::publisher::Publisher;
-use super::standby::Standby;
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, is_refused, limit};
 use crate::brokers::{Incoming, Session, SessionOptions};
 use crate::error::{Error, Resubscribe};
@@ -31,9 +30,6 @@ const RECEIVE: &str = "receive from RabbitMQ";
 const LONGEST_FULL: Duration = Duration::from_secs(5);
 /// How long closing waits for messages that are being published again.
 const LAST_RENEWALS: Duration = Duration::from_secs(3);
-
-/// The broker stops counting a consumer a moment before it has taken back its messages, and AMQP cannot ask for those.
-const RETURN_TIME: Duration = Duration::from_millis(500);
 
 /// How long RabbitMQ 4.3 is asked to wait for an acknowledgement: 30 days. After its own timeout, it would give only the
 /// overdue messages to the standby, which breaks their order. It would also cancel the subscription, which looks as if the
@@ -91,13 +87,6 @@ pub(super) async fn open(
         // Check that the queue is not a RabbitMQ stream, which is not supported. Only a queue without consumers needs
         // this check, because a stream always reports zero.
         topology.refuse_stream(&connection).await?;
-    }
-
-    if options.is_exclusive {
-        if find(&channel, topology.queue("")?).await?.consumer_count() > 0 {
-            return Ok(Box::new(Standby::new(connection, channel, topology.queue("")?)));
-        }
-        sleep(RETURN_TIME).await;
     }
 
     let mut arguments = FieldTable::default();

@@ -48,14 +48,6 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
 
 /// Describes a queue that has the arguments which the user stated.
 fn stated(topology: &Topology) -> RedeliveryInfo {
-    let mut with_order = Vec::new();
-    if !topology.is_single {
-        let what = "the queue has no single active consumer, so messages can run out of order. Later ones can overtake \
-            those that another process holds, or that went to a lost connection which the broker has not noticed yet";
-        let remedy = "use a queue with `single_active_consumer()`";
-        with_order.push(Finding::new(Severity::Warning, "order", what, remedy));
-    }
-
     RedeliveryInfo {
         redelivery: topology.ttl,
         restarts: true,
@@ -65,7 +57,6 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
         ),
         to_limit_age: Some("give the queue a TTL, and pass the same value to `Queue::ttl`"),
         delivery_limit: Some(topology.delivery_limit()),
-        with_order,
         ..RedeliveryInfo::default()
     }
 }

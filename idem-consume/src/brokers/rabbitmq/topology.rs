@@ -11,7 +11,7 @@ use lapin::{Channel, Connection, ErrorKind, Queue};
 use crate::error::Error;
 
 /// The delivery limit of a queue for which none is stated.
-pub(super) const DELIVERY_LIMIT: u32 = 10_000;
+const DELIVERY_LIMIT: u32 = 10_000;
 
 /// The waiting queues, each with its longest delay. Messages only expire at the head of a queue, so short delays must
 /// not wait behind long ones.

@@ -1,16 +1,30 @@
 //! Checks a consumer's broker before its loop runs.
 
 use idem::Backend;
+use idem::doctor::Severity;
 use idem::retention::Handler as Declared;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::OnceCell;
 
+use crate::consumer::hazards::unordered_queue;
 use crate::consumer::run::Runner;
 use crate::consumer::{doctor, examine};
 use crate::error::{Error, describe};
 use crate::service::id_change::IdChange;
 use crate::service::lifecycle::LoopError;
+use crate::service::router::Router;
 use crate::service::start::judge::{Judge, at_start};
+
+/// Refuses an order that a router's queue cannot keep. This contacts no server, so nothing has been created yet.
+pub(in crate::service) fn check_orders<DB: Backend>(routers: &[Router<DB>], judge: &Judge) -> Result<(), Error> {
+    let find =
+        |router: &Router<DB>| unordered_queue(&router.routes.name, &router.routes.reader, &*router.consumer.broker);
+    let findings = routers.iter().filter_map(find).map(|mut finding| {
+        finding.severity = Severity::Error;
+        (finding.check, finding.severity, finding)
+    });
+    judge.judge(findings)
+}
 
 /// A consumer's loop, and the checks of its broker that have to pass before it runs.
 pub(in crate::service) struct CheckedLoop<DB: Backend> {
@@ -48,9 +62,11 @@ impl<DB: Backend> CheckedLoop<DB> {
     /// Reads the broker's settings, and compares them with the handlers'. Fails on a finding that is an error and is
     /// not waived, and shows the others in the health.
     async fn examine(&self) -> Result<(), Error> {
-        let Runner { broker, shared, .. } = &self.runner;
+        let Runner {
+            broker, reader, shared, ..
+        } = &self.runner;
         let is_ordered = self.runner.is_ordered.load(Relaxed);
-        let mut info = examine(&**broker, is_ordered).await;
+        let mut info = examine(&**broker, &reader.order, is_ordered).await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
             // Show now why the broker is unreachable, because the next step may wait long for it.
             if let Err(error @ Error::Broker { .. }) = &info {
@@ -61,7 +77,7 @@ impl<DB: Backend> CheckedLoop<DB> {
             // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
             // that it had prefetched.
             self.declared.get_or_try_init(|| self.runner.declare()).await?;
-            info = examine(&**broker, is_ordered).await;
+            info = examine(&**broker, &reader.order, is_ordered).await;
         }
 
         // If the settings cannot be read, fail, unless the user has waived this check.

@@ -101,7 +101,7 @@ impl<'p, DB: Backend> Lease<'p, DB> {
     }
 
     /// Makes the lease end after this time. Returns `false` if it turns out to be lost.
-    pub(super) async fn end_in(&self, time: Duration) -> Result<bool, Error> {
+    async fn end_in(&self, time: Duration) -> Result<bool, Error> {
         let update = end_statement(DB::SYNTAX, &self.ours, time);
         Ok(autonomous::run_on_or(self.pool, &update, self.failed).await?.changed > 0)
     }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use idem::idempotent;
 use idem_consume::service::{Json, MessageId, Monitor};
-use idem_consume::{Id, Service};
+use idem_consume::{Consumer, Id, Order, Service};
 use idem_consume_tests::Kind;
-use sqlx::PgConnection;
+use lapin::options::QueueDeclareOptions;
+use lapin::types::{AMQPValue, FieldTable};
+use sqlx::{PgConnection, Postgres};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -28,44 +30,39 @@ async fn record(tx: &mut PgConnection, MessageId(id): MessageId, Json(number): J
 /// The services that read a world's broker.
 #[derive(Default)]
 struct Replicas {
-    /// Whether a RabbitMQ queue has a single active consumer.
-    is_single: bool,
+    /// Whether they waive the check `order`. Otherwise a RabbitMQ queue has a single active consumer.
+    waives_order: bool,
     /// The URL of RabbitMQ, if it is not the world's.
     url: Option<String>,
-    /// Whether they reach the database through the world's line.
-    uses_line: bool,
     stop: CancellationToken,
     monitors: Vec<Monitor>,
     tasks: Vec<JoinHandle<Result<(), idem_consume::Error>>>,
 }
 
 impl Replicas {
-    /// Starts this many more, and waits until they are healthy.
-    async fn add(&mut self, world: &World, replicas: usize) {
+    async fn service(&self, world: &World) -> Service<Postgres> {
         let mut setup = world.setup.clone();
         setup.broker = self.url.clone().unwrap_or(setup.broker);
+        let service = bare_service(world).await;
+        let service = match setup.kind {
+            Kind::Rabbit if self.waives_order => service.broker(setup.queue(), Id::Event),
+            Kind::Rabbit => service.broker(setup.queue().single_active_consumer(), Id::Event),
+            Kind::Kafka => service.broker(setup.topic(), Id::Event),
+            Kind::Nats => service.broker(setup.nats(), Id::Event),
+            Kind::Redis => service.broker(setup.redis(), Id::Event),
+            Kind::Sqs => service.broker(setup.sqs(), Id::Event),
+        };
+        if self.waives_order {
+            service.waive("order")
+        } else {
+            service
+        }
+    }
+
+    /// Starts this many more, and waits until they are healthy.
+    async fn add(&mut self, world: &World, replicas: usize) {
         for _ in 0..replicas {
-            let url = if self.uses_line {
-                &setup.database
-            } else {
-                &world.database.url
-            };
-            let service = Service::new(&world.database.options(40).connect(url).await.unwrap(), "consumers");
-            let service = match setup.kind {
-                Kind::Rabbit if self.is_single => service.broker(setup.queue().single_active_consumer(), Id::Event),
-                Kind::Rabbit => service.broker(setup.queue(), Id::Event),
-                Kind::Kafka => service.broker(setup.topic(), Id::Event),
-                Kind::Nats => service.broker(setup.nats(), Id::Event),
-                Kind::Redis => service.broker(setup.redis(), Id::Event),
-                Kind::Sqs => service.broker(setup.sqs(), Id::Event),
-            };
-            let service = service.tenant(&idem::Tenant::new(&setup.name).unwrap());
-            let service = service
-                .waive("durability")
-                .waive("tenants")
-                .waive("delivery-limit")
-                .relay_elsewhere()
-                .on("counted", record);
+            let service = self.service(world).await;
             let monitor = service.monitor();
             let task = tokio::spawn(service.run_until(self.stop.clone().cancelled_owned()));
             until("the start", async || {
@@ -90,6 +87,25 @@ impl Replicas {
     }
 }
 
+/// A service that has no broker yet.
+async fn bare_service(world: &World) -> Service<Postgres> {
+    let pool = world.database.options(40).connect(&world.database.url).await.unwrap();
+    Service::new(&pool, "consumers")
+        .tenant(&idem::Tenant::new(&world.setup.name).unwrap())
+        .waive("durability")
+        .waive("tenants")
+        .waive("delivery-limit")
+        .relay_elsewhere()
+        .on("counted", record)
+}
+
+/// Stops the service once it has started, and returns its error if it did not.
+async fn refusal(service: Service<Postgres>) -> Option<String> {
+    let monitor = service.monitor();
+    let started = until("the start", async || monitor.health().is_healthy());
+    service.run_until(started).await.err().map(|error| error.to_string())
+}
+
 /// Publishes these events, and waits until they and all earlier ones have taken effect.
 async fn consume(world: &World, numbers: Range<usize>) {
     let count = numbers.end;
@@ -109,9 +125,9 @@ async fn assert_in_order(world: &World) {
 }
 
 /// Runs replicas until they have handled the events, checks each key's order, and returns their findings.
-async fn consume_in_order(world: &World, count: usize, is_single: bool) -> String {
+async fn consume_in_order(world: &World, count: usize, waives_order: bool) -> String {
     let mut replicas = Replicas {
-        is_single,
+        waives_order,
         ..Replicas::default()
     };
     replicas.add(world, count).await;
@@ -121,12 +137,16 @@ async fn consume_in_order(world: &World, count: usize, is_single: bool) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_four_replicas_lose_no_event_to_a_low_max_deliver_when_they_begin_to_take_turns() {
+async fn p14_a_low_max_deliver_is_refused_and_under_a_waiver_four_replicas_lose_no_event_to_it() {
     for redeliveries in [0, 2] {
         let mut world = World::new(Kind::Nats).await;
         world.setup.delivery_limit = redeliveries;
         idem::Outbox::new(&world.pool).migrate().await.unwrap();
         let mut replicas = Replicas::default();
+        let refusal = refusal(replicas.service(&world).await).await.unwrap();
+        assert!(refusal.contains("error [order]: with a `MaxDeliver` of"), "{refusal}");
+
+        replicas.waives_order = true;
         replicas.add(&world, 4).await;
         consume(&world, 0..1).await;
         consume(&world, 1..EVENTS).await;
@@ -139,10 +159,11 @@ async fn p14_five_replicas_lose_no_event_to_a_low_delivery_limit_on_rabbitmq() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.delivery_limit = 2;
     idem::Outbox::new(&world.pool).migrate().await.unwrap();
-    let mut replicas = Replicas::default();
+    let mut replicas = Replicas {
+        waives_order: true,
+        ..Replicas::default()
+    };
     replicas.add(&world, 5).await;
-
-    // An event without a key lets all replicas read.
     world.store([world.event(0)]).await;
     flush(&world, world.setup.relay(&world.pool)).await;
     until("five consumers", async || world.rabbit().count("").await.1 == 5).await;
@@ -173,15 +194,10 @@ async fn p14_a_replica_that_begins_to_take_turns_returns_its_events_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_two_replicas_keep_the_order_of_a_key_on_nats_redis_and_rabbitmq() {
-    for (kind, is_single) in [
-        (Kind::Nats, false),
-        (Kind::Redis, false),
-        (Kind::Rabbit, true),
-        (Kind::Rabbit, false),
-    ] {
+    for kind in [Kind::Nats, Kind::Redis, Kind::Rabbit] {
         let world = World::new(kind).await;
         idem::Outbox::new(&world.pool).migrate().await.unwrap();
-        let findings = consume_in_order(&world, 2, is_single).await;
+        let findings = consume_in_order(&world, 2, false).await;
         assert!(!findings.contains("[order]"), "{findings}");
     }
 }
@@ -192,60 +208,8 @@ async fn p14_rabbitmqs_standby_gets_no_new_event_before_those_of_a_connection_th
     for _ in 0..15 {
         let world = World::new(Kind::Rabbit).await;
         idem::Outbox::new(&world.pool).migrate().await.unwrap();
-        consume_in_order(&world, 2, true).await;
+        consume_in_order(&world, 2, false).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_all_replicas_read_a_rabbitmq_queue_whose_events_have_no_key() {
-    let world = World::new(Kind::Rabbit).await;
-    idem::Outbox::new(&world.pool).migrate().await.unwrap();
-    let mut replicas = Replicas::default();
-    replicas.add(&world, 3).await;
-    world.store([world.event(0)]).await;
-    flush(&world, world.setup.relay(&world.pool)).await;
-    until("three consumers", async || world.rabbit().count("").await.1 == 3).await;
-    replicas.stop().await;
-    assert_eq!(world.effects().await.len(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_a_replica_without_its_database_gives_way_on_rabbitmq() {
-    let world = World::new(Kind::Rabbit).await;
-    idem::Outbox::new(&world.pool).migrate().await.unwrap();
-    let mut holder = Replicas {
-        uses_line: true,
-        ..Replicas::default()
-    };
-    holder.add(&world, 1).await;
-    consume(&world, 0..KEYS).await;
-    let mut other = Replicas::default();
-    other.add(&world, 1).await;
-
-    world.to_database.down();
-    consume(&world, KEYS..EVENTS).await;
-    assert_in_order(&world).await;
-    other.stop().await;
-    holder.tasks.iter().for_each(JoinHandle::abort);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_a_replica_does_not_wait_for_ever_for_a_consumer_that_takes_no_turns() {
-    let world = World::new(Kind::Rabbit).await;
-    idem::Outbox::new(&world.pool).migrate().await.unwrap();
-    let mut first = Replicas::default();
-    first.add(&world, 1).await;
-    consume(&world, 0..1).await;
-    first.stop().await;
-
-    let _stranger = world.worker().await;
-    let mut second = Replicas::default();
-    second.add(&world, 1).await;
-    assert_eq!(world.rabbit().count("").await.1, 1);
-    let minutes_pass = sqlx::query("UPDATE idem_leases SET ends_at = ends_at - 180000");
-    minutes_pass.execute(&world.pool).await.unwrap();
-    until("both consumers", async || world.rabbit().count("").await.1 == 2).await;
-    second.stop().await;
 }
 
 /// The broker takes a frozen replica's messages back once it has missed its heartbeats.
@@ -272,11 +236,69 @@ async fn p14_a_replica_takes_over_in_order_from_a_frozen_one_on_rabbitmq() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_one_process_keeps_the_order_on_any_other_queue_and_says_that_more_needs_a_new_one() {
+async fn p14_under_a_waiver_one_process_keeps_the_order_on_any_other_queue() {
     for kind in [Kind::Rabbit, Kind::Sqs] {
         let mut world = super::world(kind).await;
         world.setup.declares = false;
-        let findings = consume_in_order(&world, 1, false).await;
-        assert_eq!(findings.matches("move to a new").count(), 1, "{findings}");
+        let findings = consume_in_order(&world, 1, true).await;
+        assert_eq!(findings.matches("[order]").count(), 1, "{findings}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_an_order_on_a_plain_rabbitmq_queue_is_refused_before_the_queue_is_created() {
+    let world = World::new(Kind::Rabbit).await;
+    let name = &world.setup.name;
+    let service = bare_service(&world).await.broker(world.setup.queue(), Id::Event);
+    let said = refusal(service).await.unwrap();
+    for answer in [
+        &format!(r#"`Queue::new(url, "{name}-ordered").declare().single_active_consumer()`"#),
+        r#"`Consumer::new("consumers-rabbitmq", queue, Id::Event).order(Order::Any)`"#,
+        r#"`waive("order")`"#,
+    ] {
+        assert!(said.contains(answer), "{said}");
+    }
+
+    let own = Consumer::new(
+        "own",
+        idem_consume::rabbitmq::Queue::new(Rabbit::url(), name),
+        Id::Producer,
+    );
+    let said = refusal(bare_service(&world).await.broker_with(own.order(Order::Key))).await;
+    assert!(said.unwrap().contains("`x-single-active-consumer = true`"));
+
+    // The broker would refuse to declare an existing queue again as a classic one.
+    let options = QueueDeclareOptions::durable();
+    let channel = &world.rabbit().channel;
+    let declared = channel.queue_declare(name.as_str().into(), options, FieldTable::default());
+    declared.await.unwrap();
+    world.rabbit().delete("").await;
+    let unordered = Consumer::new("consumers-rabbitmq", world.setup.queue(), Id::Event).order(Order::Any);
+    assert_eq!(refusal(bare_service(&world).await.broker_with(unordered)).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_an_order_on_a_standard_sqs_queue_is_refused() {
+    let world = World::new(Kind::Sqs).await;
+    let said = refusal(Replicas::default().service(&world).await).await.unwrap();
+    let fifo = format!(r#"`Queue::new(client, "{}.fifo").declare()`"#, world.setup.name);
+    assert!(said.contains(&fifo), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_events_in_order_on_ones_own_quorum_queue_need_a_higher_delivery_limit() {
+    let world = World::new(Kind::Rabbit).await;
+    let quorum = ("x-queue-type", AMQPValue::LongString("quorum".into()));
+    world
+        .rabbit()
+        .create("", &[quorum, ("x-single-active-consumer", true.into())])
+        .await;
+    let queue = || idem_consume::rabbitmq::Queue::new(Rabbit::url(), &world.setup.name).single_active_consumer();
+    let said = refusal(bare_service(&world).await.broker(queue(), Id::Event)).await;
+    assert!(said.unwrap().contains("raise the queue's `delivery-limit`"));
+
+    let service = bare_service(&world)
+        .await
+        .broker(queue().delivery_limit(1000), Id::Event);
+    assert_eq!(refusal(service).await, None);
 }

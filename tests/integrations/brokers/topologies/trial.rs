@@ -224,6 +224,16 @@ impl<DB: Store> Trial<DB> {
         monitor
     }
 
+    /// Stops all replicas in good order.
+    pub(crate) async fn stop_services(&mut self) {
+        self.serving.cancel();
+        for service in self.services.drain(..) {
+            service.await.unwrap().unwrap();
+        }
+        self.serving = CancellationToken::new();
+        self.shared.monitors.lock().unwrap().clear();
+    }
+
     /// Holds the producer while the database fails over, and has it write to the returned pool afterwards.
     pub(crate) async fn fail_over(&self, change: impl AsyncFnOnce() -> Pool<DB>) {
         let _held = self.shared.writing.lock().await;
@@ -274,17 +284,14 @@ impl<DB: Store> Trial<DB> {
 
     /// Stops the producer and the services. Nothing may be lost, doubled, out of order or dead-lettered, and the health
     /// must not have been true during a stall.
-    pub(crate) async fn finish(self) {
+    pub(crate) async fn finish(mut self) {
         self.producing.cancel();
-        self.producer.await.unwrap();
+        (&mut self.producer).await.unwrap();
         let sent = self.shared.sent.load(Ordering::SeqCst);
         let direct = self.shared.direct();
         until("the last message", async || DB::count(&direct).await.unwrap() >= sent).await;
         self.observer.abort();
-        self.serving.cancel();
-        for service in self.services {
-            service.await.unwrap().unwrap();
-        }
+        self.stop_services().await;
         let applied = DB::applied(&direct).await.unwrap();
         let mut times = BTreeMap::new();
         let mut newest = BTreeMap::new();
