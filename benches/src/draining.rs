@@ -61,7 +61,6 @@ pub(crate) async fn serve_with<DB: idem::Backend, T>(
     let service = Service::new(pool, "bench")
         .waive("growth")
         .waive("tenants")
-        .waive("wait-in-inbox")
         .waive("shared-consumer")
         .consume(router);
     let stop = async { measured = Some(measure.await) };

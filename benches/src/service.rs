@@ -112,7 +112,9 @@ impl Entrant {
             } else {
                 Order::Any
             };
-            let consumer = Consumer::new("bench", backlog.broker(), Id::Producer).order(order);
+            let consumer = Consumer::new("bench", backlog.broker(), Id::Producer)
+                .order(order)
+                .wait_at_broker();
             serve_with(&self.pool, routes(consumer), self.contender.settings, committed).await?
         } else {
             let drained = by_hand::drain(&self.pool, &backlog, work, is_ordered);

@@ -12,9 +12,6 @@ use crate::service::health::Monitor;
 use crate::service::routes::{RouteEntry, Routes};
 use crate::service::start::judge::Judge;
 
-/// The name of the check for a consumer without an inbox. A program that waives it has chosen to have none.
-pub(super) const WAIT_IN_INBOX: &str = "wait-in-inbox";
-
 pub(super) fn check_routes<DB: Backend>(routes: &Routes<DB>, judge: &Judge) {
     for entry in &routes.entries {
         if let Some(finding) = short_timeout(entry, routes.timeout) {
@@ -71,15 +68,6 @@ fn overtaken<DB: Backend>(entry: &RouteEntry<DB>, routes: &Routes<DB>) -> Option
     let remedy =
         format!("if it needs the result of `{first}`, let `{first}` publish an event, and route that event to it");
     Some(Finding::new(Severity::Note, "order", what, &remedy))
-}
-
-pub(super) fn without_inbox(consumer: &str) -> Finding {
-    let what = format!(
-        "the messages of `{consumer}` wait at their broker instead of in the inbox. One handler's outage therefore \
-         holds up all other handlers, and messages become dead letters if a migration runs late"
-    );
-    let remedy = "call `wait_in_inbox(Waiting::new())` on the `Consumer`, or use `Service::broker`";
-    Finding::warning(WAIT_IN_INBOX, what, remedy)
 }
 
 /// Warns of each handler whose call to an external API may take longer than a shutdown waits for it.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use idem::declarations::DeclareError;
 use idem::doctor::{Finding, Severity};
 use idem::internal::LeaseCheck;
-use idem::internal::{Address, Program, Route, Switch};
+use idem::internal::{Address, Program, Route, Source, Switch};
 use idem::retention::{Handler as Declared, handlers};
 use idem::{Backend, replicas};
 
@@ -85,7 +85,16 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
         let senders = sender_names(router, settings);
         // A web process records the routes as a worker without webhooks has them, so that such a worker sees no change.
         let routed_senders = if settings.consumes { &senders } else { &BTreeSet::new() };
-        all.extend(routes_of(router, &service, routed_senders));
+        let address = address_of(router, &service);
+        all.extend(routes_of(router, &address, routed_senders));
+        if settings.consumes {
+            program.sources.push(Source {
+                address,
+                is_ordered: router.consumer.starts_ordered(),
+                has_inbox: !router.consumer.waits_at_broker,
+                has_chosen: router.has_chosen(),
+            });
+        }
         program.senders.insert(router.routes.name.clone(), senders);
         let ignored = router.routes.ignored.iter().map(|pattern| pattern.text.clone());
         program.ignored.extend(ignored);
@@ -161,22 +170,26 @@ fn sender_names<DB: Backend, S>(_: &Router<DB, S>, _: &Settings<DB>) -> BTreeSet
     BTreeSet::new()
 }
 
+/// Builds the address with `replicas::Address`, which truncates long names. It then equals the address in the tables of running
+/// processes and of pauses.
+fn address_of<DB: Backend, S>(router: &Router<DB, S>, service: &str) -> Address {
+    let address = replicas::Address::new(service, &router.routes.name, &queue(&router.consumer));
+    Address {
+        service: address.service,
+        name: address.consumer,
+        queue: address.queue,
+    }
+}
+
 /// Describes each of a router's handlers and its route, in the form in which they are recorded.
 fn routes_of<DB: Backend, S>(
     source: &Router<DB, S>,
-    service: &str,
+    address: &Address,
     senders: &BTreeSet<String>,
 ) -> Vec<(&'static Declared, Route)> {
-    let Router { routes, consumer, .. } = source;
-    // Build the address with `replicas::Address`, which truncates long names. It then equals the address in the tables
-    // of running processes and of pauses.
-    let address = replicas::Address::new(service, &routes.name, &queue(consumer));
+    let routes = &source.routes;
     let common = Route {
-        address: Address {
-            service: address.service,
-            name: address.consumer,
-            queue: address.queue,
-        },
+        address: address.clone(),
         id: routes.reader.id.stored_name(),
         switch: routes.reader.switch.as_ref().map(|switch| Switch {
             id: switch.id.stored_name(),

@@ -26,13 +26,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::describe;
 use crate::health::status::UnmarkedErrors;
-use crate::inbox::Waiting;
 use crate::service::builder::{Events, Service};
 use crate::service::router::refusal_or;
 use crate::service::run::name_the_store;
 use crate::service::schedule::Schedule;
 use crate::service::settled::{PAUSE, Workload, open_for_test};
-use crate::service::start::inbox::with_inboxes;
 use crate::testing::InMemory;
 
 /// How much real time the service may take to finish all work that is due.
@@ -83,8 +81,8 @@ const LONGEST: Duration = Duration::from_hours(24 * 365 * 30);
 /// run calls your closure for a new service, as after a restart, but keeps the first one's state and HTTP routes.
 ///
 /// Each consumer has to read an [`Inbox`](crate::Inbox) or an [`InMemory`], which you create outside the closure. Events
-/// go to the service's own publisher. Every consumer lets its retries [wait in the
-/// inbox](crate::Consumer::wait_in_inbox), where the harness can move their time. The pruner, the admin port and handlers' rates are off,
+/// go to the service's own publisher. The harness moves the time of retries in the inbox, but
+/// not of those that [wait at the broker](crate::Consumer::wait_at_broker). The pruner, the admin port and handlers' rates are off,
 /// and no declaration is recorded or compared.
 ///
 /// # Panics
@@ -393,10 +391,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
             quota.shared_rate = None;
         }
 
-        // Let retries wait in the inbox, where `advance` can move their times.
-        service.routers = with_inboxes(service.routers, &service.settings);
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {
-            router.consumer.waiting.get_or_insert_with(Waiting::new);
             router
                 .consumer
                 .status

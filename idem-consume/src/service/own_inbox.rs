@@ -131,7 +131,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Like [`broker`](Self::broker), for a consumer with your own name and settings. You need this to set an
     /// [`Order`](crate::Order), or to read a second queue on the same kind of broker.
     pub fn broker_with(mut self, mut consumer: Consumer) -> Self {
-        if consumer.waiting.is_none() {
+        if consumer.waiting.is_none() && !consumer.waits_at_broker {
             consumer = consumer.wait_in_inbox(Waiting::new());
         }
         // Create the service's own inbox, if it has none yet.
@@ -211,9 +211,10 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// Connects the service's own inbox to its relay and its server. This waits until the service is about to run, so that
-    /// the order of the builder's calls does not matter. A second call changes nothing.
+    /// Gives the routers their default inboxes, and connects the service's own to its relay and its server. This waits until the
+    /// service is about to run, so that the order of the builder's calls does not matter. A second call changes nothing.
     pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
+        self.routers = self.routers.into_iter().map(Router::with_default_inbox).collect();
         if !self.settings.consumes {
             self.settings.monitor.set_ready_once_started();
             // A web process without routes still sends to the service's inbox.

@@ -11,7 +11,7 @@ use crate::consumer::Consumer;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::inbox::{Waiting, resends};
-use crate::message::id::{Id, Order};
+use crate::message::id::Id;
 use crate::message::reader::Switch;
 use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;
@@ -57,11 +57,6 @@ use crate::service::routes::{RouteEntry, Routes};
 /// Routes on the service are called the *short form*, and routers the *long form*. One service can use both. A router
 /// has the defaults that [`Service::on`](crate::Service::on) lists, with these exceptions:
 ///
-/// - Failed messages wait at the broker if the consumer has an order or `copy_dead_letters`, if the inbox's table is missing and cannot
-///   be created, or if the service calls `waive("wait-in-inbox")`. To change that, call [`Consumer::wait_in_inbox`]. Under an order,
-///   they block their keys, and other keys continue only until the blocked messages fill the prefetch.
-/// - There, a handler without `attempts` relies on the broker's count, which a restart can reset. A message that crashes the
-///   process is then never dead-lettered.
 /// - Startup fails if the outbox has events, unless you call `publish_to` or `relay_elsewhere`.
 /// - `/readyz` is the same as `/healthz`, unless the service serves requests.
 #[must_use = "pass it to `Service::consume`"]
@@ -74,6 +69,8 @@ pub struct Router<DB: Backend, S = ()> {
     pub(super) is_own: bool,
     /// Whether a handler takes the service's inbox as a parameter.
     pub(super) takes_inbox: bool,
+    /// Whether the consumer has an inbox although the program has not asked for one.
+    has_default_inbox: bool,
 }
 
 /// What [`Service::consume`](crate::Service::consume) takes: a [`Router`] for the service's database and state.
@@ -121,6 +118,7 @@ impl Consumer {
             fault: None,
             is_own: false,
             takes_inbox: false,
+            has_default_inbox: false,
         }
     }
 }
@@ -300,18 +298,20 @@ impl<DB: Backend, S> Router<DB, S> {
         self
     }
 
-    /// Whether the consumer can start to use the inbox during a rolling deploy. One with an order cannot, because the old
-    /// replicas would let later messages overtake those that wait there. Nor can one that copies its dead letters to the
-    /// broker, which is not told of a message that fails for good in the inbox.
-    pub(super) fn may_gain_inbox(&self) -> bool {
-        let consumer = &self.consumer;
-        consumer.waiting.is_none() && consumer.reader.order == Order::Any && !consumer.broker.copies_dead_letters()
+    /// Whether the program has said where failed messages wait.
+    pub(super) fn has_chosen(&self) -> bool {
+        !self.has_default_inbox && (self.consumer.waiting.is_some() || self.consumer.waits_at_broker)
     }
 
-    pub(super) fn with_inbox(mut self) -> Self {
+    /// Gives the consumer an inbox, unless the program has said where its messages wait.
+    pub(super) fn with_default_inbox(mut self) -> Self {
+        if self.consumer.waiting.is_some() || self.consumer.waits_at_broker {
+            return self;
+        }
         self.consumer = self.consumer.wait_in_inbox(Waiting::new());
         self.routes.reader.order = self.consumer.reader.order.clone();
         self.routes.policy = self.consumer.policy.clone();
+        self.has_default_inbox = true;
         self
     }
 
@@ -342,6 +342,18 @@ impl<DB: Backend, S> Router<DB, S> {
         if let Some(fault) = &self.fault {
             return Err(Error::Settings(fault.clone()));
         }
+        let name = &self.routes.name;
+        if self.consumer.waits_at_broker && self.consumer.waiting.is_some() {
+            return Err(Error::Settings(format!(
+                "the source `{name}` has an inbox, and also calls `wait_at_broker`; remove that call, or the one of `wait_in_inbox`"
+            )));
+        }
+        if !self.has_chosen() && self.consumer.broker.copies_dead_letters() {
+            return Err(Error::Settings(format!(
+                "the source `{name}` has `copy_dead_letters`, but its broker gets no copy of a message that fails for good in the \
+                 inbox. Call `.wait_at_broker()` on the `Consumer` to get all copies, or `.wait_in_inbox(Waiting::new())` to do without those"
+            )));
+        }
         self.routes.check()
     }
 
@@ -352,6 +364,7 @@ impl<DB: Backend, S> Router<DB, S> {
             fault: self.fault,
             is_own: self.is_own,
             takes_inbox: self.takes_inbox,
+            has_default_inbox: self.has_default_inbox,
         }
     }
 }

@@ -22,10 +22,12 @@ use crate::service::log;
 use crate::service::router::Router;
 #[cfg(feature = "serve")]
 use crate::service::server::Server;
-use crate::service::start::inbox::add_inboxes;
 use crate::stop::{StopSignal, with_signal};
 
 const POOL_CLOSED: &str = "the pool was closed while the service was running; stop the service first";
+
+const NO_WAIVER: &str = "`waive(\"wait-in-inbox\")` no longer keeps messages out of the inbox. Remove it, and call `.wait_at_broker()` \
+    on each `Consumer` that has run without one";
 
 impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// Starts the service, and runs it until the process gets SIGTERM or SIGINT.
@@ -138,6 +140,9 @@ impl<DB: Backend> Service<DB> {
         self = self.connect_own_inbox()?;
         self.apply_quotas()?;
         let mut settings = self.settings;
+        if settings.waived.iter().any(|check| check == "wait-in-inbox") {
+            return Err(Error::Settings(NO_WAIVER.to_owned()));
+        }
 
         // Set the namespace and the tenant, which go into the keys of effects and the ids of events.
         name_the_store(&settings)?;
@@ -168,8 +173,7 @@ impl<DB: Backend> Service<DB> {
             None => None,
         };
         let preparing = async {
-            let routers = add_inboxes(self.routers, &settings).await?;
-            let assembly = Assembly::new(routers, &settings, context)?;
+            let assembly = Assembly::new(self.routers, &settings, context)?;
             assembly.prepare(&settings).await?;
             Ok(assembly)
         };

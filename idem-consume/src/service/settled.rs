@@ -9,7 +9,6 @@ use tokio::time::sleep;
 
 use crate::error::Error;
 use crate::service::builder::{Events, Service};
-use crate::service::start::inbox::add_inboxes;
 use crate::testing::InMemory;
 
 /// How often a test looks for work.
@@ -20,20 +19,25 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// marked for replay. It waits for retries in real time, but not for delayed messages and events. `Harness`, with the
     /// feature `testing`, can move the time instead.
     ///
+    /// Retries in the inbox take an hour, so here a [`Router`](crate::service::Router) [waits at the broker](crate::Consumer::wait_at_broker)
+    /// by default. Its unmarked errors then make dead letters at once.
+    ///
     /// The check `durability` is waived, so the database may be in memory. Each test may have its own database, without
     /// a tenant. The first test's namespace applies to all.
     ///
     /// # Errors
     ///
     /// As for [`run_until`](Self::run_until).
-    pub async fn run_until_settled(self, broker: &InMemory) -> Result<(), Error> {
-        let mut service = self.connect_own_inbox()?;
+    pub async fn run_until_settled(mut self, broker: &InMemory) -> Result<(), Error> {
+        for router in &mut self.routers {
+            router.consumer.waits_at_broker |= !router.has_chosen();
+        }
+        let service = self.connect_own_inbox()?;
         let pool = service.settings.pool.clone();
 
         // An in-memory database ends with its last connection, and the stop may cost the pool its own. So keep an extra
         // one open until the pool has a connection again.
         let keeper = open_for_test(&pool).await;
-        service.routers = add_inboxes(service.routers, &service.settings).await?;
         let monitor = service.monitor();
         let with_inbox = service
             .routers

@@ -24,6 +24,8 @@
 //! | Move a handler into a service, and take `Json<Paid>` in place of `&Paid` | It starts if the keys read the same fields. Another key is refused, or gets a warning if the function moves to another crate. With `allow_shared_consumer`, only a function of the same name is compared. |
 //! | Give a handler its first route, from a named sender and with the message's id as its key | Refused if it has claims, and none begins with the sender's name. Take the key from the payload. If the process has called the handler before it starts the service, this is only a warning. |
 //! | Start a worker beside a running one with the same program's name, if they share a source but no handler, or if one routes a handler that the other only contains | Refused, unless it is a restart. Name each role, or accept the change. |
+//! | Give the inbox to a `Consumer` with an order that has run without | Refused until the program calls `wait_in_inbox`, and no old replica is running. |
+//! | Call `wait_at_broker` on a `Consumer` that has run with the inbox | Refused while its handlers have messages there. |
 //! | Start a second service with the same handler, or a second relay | Refused. |
 //!
 //! A change is only refused while there is something to lose: the old declaration has claims, unsettled effects,

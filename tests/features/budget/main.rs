@@ -90,7 +90,7 @@ impl Backlog {
         for number in 0..MESSAGES {
             broker.publish_to("paid", &format!("payment-{number}"), &[], payload.as_str());
         }
-        let mut consumer = Consumer::new("payments", broker, Id::Producer);
+        let mut consumer = Consumer::new("payments", broker, Id::Producer).wait_at_broker();
         if setup.has_own_limit {
             consumer = consumer.limit(&Limit::new(1));
         }
@@ -104,7 +104,6 @@ impl Backlog {
             .relay_elsewhere()
             .waive("durability")
             .waive("tenants")
-            .waive("wait-in-inbox")
             .waive("in-memory");
         tokio::spawn(async { service.run_until(std::future::pending::<()>()).await.unwrap() });
         Self { starts, fixture }

@@ -63,9 +63,8 @@ async fn work_off(pool: &PgPool, kind: &str, count: usize, workers: Option<u32>)
     for number in 0..count {
         broker.publish_to(kind, &format!("{workers:?}-{number}"), &[], "");
     }
-    let consumer = Consumer::new("queue", broker.clone(), Id::Producer);
+    let consumer = Consumer::new("queue", broker.clone(), Id::Producer).wait_at_broker();
     let service = Service::new(pool, "coalescing").waive("durability").waive("tenants");
-    let service = service.waive("wait-in-inbox");
     let mut service = service.consume(consumer.on("grouped", grouped).on("single", single));
     if let Some(workers) = workers {
         service = service.workers(workers);

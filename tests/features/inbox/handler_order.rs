@@ -75,8 +75,10 @@ async fn p19_without_an_inbox_the_next_handler_waits_for_a_slow_one_and_a_warnin
         broker.publish_to("paid", id, &[], "{}");
     }
     world.script.fail("book", Fault::Slow);
-    let routes = Consumer::new("billing", broker.clone(), Id::Producer).on("paid", book);
-    let running = Running::start(world.service(routes.on("paid", mail)).waive("wait-in-inbox"));
+    let routes = Consumer::new("billing", broker.clone(), Id::Producer)
+        .wait_at_broker()
+        .on("paid", book);
+    let running = Running::start(world.service(routes.on("paid", mail)));
     broker.settled().await;
     assert_each_mail_follows_its_booking(&world, &ids).await;
 

@@ -1,8 +1,9 @@
 //! A consumer with routes of its own has the same defaults as the routes of `Service::on`.
 
 use idem::inbox::State as Waits;
+use idem_consume::inbox::Waiting;
 use idem_consume::testing::InMemory;
-use idem_consume::{Consumer, Id, Order};
+use idem_consume::{Consumer, Id, Order, Service};
 use idem_tests::consuming::until;
 
 use super::world::{Fault, Running, World, assert_in_order, book};
@@ -43,15 +44,56 @@ async fn p19_a_routers_events_keep_the_order_of_their_key() {
     assert_in_order(&world.applied("book").await);
 }
 
-/// During a deploy, the old replicas would let a key's later messages overtake the one in the inbox.
 #[tokio::test]
-async fn p17_a_router_that_has_an_order_and_no_inbox_keeps_its_messages_at_the_broker() {
+async fn p19_under_an_order_one_unmarked_error_makes_no_dead_letter_and_its_key_ends_in_the_newer_state() {
+    let world = World::new().await;
+    let broker = InMemory::new();
+    world.script.fail("book k/0", Fault::Refused);
+    for id in ["k/0", "k/1"] {
+        broker.publish_to("paid", id, &[("event-key", b"k")], "{}");
+    }
+    let consumer = Consumer::new("events", broker, Id::Producer).order(Order::EventKey);
+    let running = Running::start(world.service(consumer.on("paid", book)));
+    world.until_called("book k/0", 1).await;
+    world.script.fix();
+    until("both messages, or a dead letter", async || {
+        world.applied("book").await.len() == 2 || !world.letters().await.is_empty()
+    })
+    .await;
+    assert_eq!(world.applied("book").await, ["book k/0", "book k/1"]);
+    world.finish([running]).await;
+}
+
+#[tokio::test]
+async fn p18_a_router_has_to_choose_if_the_inbox_cannot_be_used_and_the_old_waiver_names_its_successor() {
+    let world = World::new().await;
+    world.execute("DROP TABLE idem_inbox").await;
+    let consumer = || Consumer::new("events", InMemory::new(), Id::Producer);
+    let service = |consumer: Consumer| world.service(consumer.on("paid", book)).without_migrations();
+    let start = async |service: Service<_, _>| {
+        let monitor = service.monitor();
+        let started = until("the start", async || monitor.health().is_healthy());
+        service.run_until(started).await
+    };
+    for refused in [
+        service(consumer()),
+        service(consumer().wait_at_broker()).waive("wait-in-inbox"),
+        service(consumer().wait_in_inbox(Waiting::new()).wait_at_broker()),
+    ] {
+        let error = start(refused).await.unwrap_err();
+        assert!(error.to_string().contains("wait_at_broker"), "{error}");
+    }
+    start(service(consumer().wait_at_broker())).await.unwrap();
+}
+
+#[tokio::test]
+async fn p17_a_router_that_says_so_keeps_its_messages_at_the_broker() {
     let world = World::new().await;
     let broker = InMemory::new();
     world.script.fail("book", Fault::Outage);
     broker.publish_to("paid", "a", &[("event-key", b"k")], "{}");
     let consumer = Consumer::new("events", broker.clone(), Id::Producer).order(Order::EventKey);
-    let running = Running::start(world.service(consumer.on("paid", book)));
+    let running = Running::start(world.service(consumer.wait_at_broker().on("paid", book)));
     world.until_called("book", 2).await;
     assert_eq!(world.entries().await.len(), 0);
     world.script.fix();

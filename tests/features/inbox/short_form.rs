@@ -138,7 +138,6 @@ async fn p16_a_broker_message_whose_handler_has_an_outage_does_not_block_other_h
         let response = admin.clone().oneshot(Request::get(path).body(Body::empty()).unwrap());
         assert_eq!(response.await.unwrap().status(), status, "{path}");
     }
-    assert!(!running.monitor.health().findings.concat().contains("wait-in-inbox"));
     world.script.fix();
     world.until_applied("mail", 11).await;
     world.finish([running]).await;

@@ -81,8 +81,10 @@ async fn p15_without_an_inbox_a_snooze_counts_as_a_decline_with_its_delay() {
     world.broker = Some(broker.clone());
     world.script.fail("book", Fault::Snooze(Duration::from_millis(10)));
     world.send("book", ["a"]).await;
-    let routes = Consumer::new("billing", broker, Id::Producer).on("book", book);
-    let running = Running::start(world.service(routes).waive("wait-in-inbox"));
+    let routes = Consumer::new("billing", broker, Id::Producer)
+        .wait_at_broker()
+        .on("book", book);
+    let running = Running::start(world.service(routes));
     until("the dead letter", async || world.letters().await.len() == 1).await;
     running.stop().await;
     assert_eq!(world.script.count("book"), 5);

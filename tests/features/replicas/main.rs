@@ -25,6 +25,7 @@ mod postgres {
     mod shared_sources;
     mod slow_commits;
     mod upgrades;
+    mod waiting;
     mod web;
     mod web_first;
     mod world;
@@ -47,6 +48,7 @@ mod mysql {
     mod senders;
     mod shared_sources;
     mod upgrades;
+    mod waiting;
     mod web;
     mod web_first;
     mod world;
@@ -69,6 +71,7 @@ mod sqlite {
     mod senders;
     mod shared_sources;
     mod upgrades;
+    mod waiting;
     mod web;
     mod web_first;
     mod world;

@@ -46,11 +46,13 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
     let pool = options.connect(&setting("DATABASE_URL")).await?;
     let inbox = Inbox::new(&pool, setting("QUEUE"));
-    // Without `wait_in_inbox`, the inbox is a broker like any other, which processes can share.
-    let mut consumer = Consumer::new("orders", inbox.broker(), Id::Event);
-    if setting("WAITS") == "true" {
-        consumer = consumer.wait_in_inbox(Waiting::new().lease(Duration::from_secs(4)));
-    }
+    let consumer = Consumer::new("orders", inbox.broker(), Id::Event);
+    let consumer = match setting("WAITS").as_str() {
+        "true" => consumer.wait_in_inbox(Waiting::new().lease(Duration::from_secs(4))),
+        // The inbox is then a broker like any other, which processes can share.
+        "false" => consumer.wait_at_broker(),
+        _ => consumer,
+    };
     let words = setting("ROUTES");
     let order = if words.contains("ordered") {
         Order::Key
@@ -69,7 +71,6 @@ pub(crate) async fn run() -> anyhow::Result<()> {
         };
     }
     let service = Service::new(&pool, "test").version(&words).consume(router).pruner(None);
-    let service = service.waive("wait-in-inbox");
     let mut service = service.waive("durability").replay_every(Duration::from_millis(300));
     if words.split(' ').any(|word| word == "web") {
         service = service.consume_elsewhere();
@@ -82,6 +83,9 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     tokio::spawn(async move {
         while monitor.health().parts[0].stall.is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        if setting("EXITS_WHEN_READY") == "true" {
+            std::process::exit(0);
         }
         println!("ready {:?}", monitor.health().findings);
     });

@@ -190,21 +190,22 @@ impl Test {
         self.consumer_by(Id::Producer)
     }
 
+    /// Failed messages wait at the broker, since the suite `inbox` has the other case.
     fn consumer_by(&self, id: Id) -> Consumer {
         let policy = Policy::new().backoff(Duration::from_millis(1), Duration::from_millis(20));
         let policy = policy.on(|_: &std::fmt::Error| Some(idem::failures::Rule::Outage));
-        Consumer::new("orders", self.broker.clone(), id).policy(&policy.attempts(3).without_breaker())
+        Consumer::new("orders", self.broker.clone(), id)
+            .wait_at_broker()
+            .policy(&policy.attempts(3).without_breaker())
     }
 
-    /// The tests share a process, so each store has its own tenant. Failed messages wait at the broker, since the suite `inbox` has
-    /// the other case.
+    /// The tests share a process, so each store has its own tenant.
     fn service(&self, routes: Routes) -> Service<Postgres, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = service.state(self.script.clone()).consume(routes);
         service
             .waive("durability")
             .waive("in-memory")
-            .waive("wait-in-inbox")
             .replay_every(Duration::from_millis(20))
     }
 

@@ -190,3 +190,18 @@ async fn p20_on_nats_a_job_with_the_services_handler_and_one_more_gets_the_messa
     assert_eq!(deployment.applied_by("existing").await, ids(&messages));
     assert_eq!(deployment.applied_by("added").await, ids(&messages));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_a_router_that_copies_its_dead_letters_has_to_say_where_its_messages_wait() {
+    let Deployment { world, pool } = Deployment::new(Kind::Rabbit).await;
+    let consumer = || Consumer::new("orders", world.setup.queue().copy_dead_letters(), Id::Producer);
+    let check = |consumer: Consumer| {
+        Service::new(&pool, "consumers")
+            .consume(consumer.on("#", added))
+            .check_declarations()
+    };
+    let error = check(consumer()).await.unwrap_err().to_string();
+    assert!(error.contains("`.wait_at_broker()`"), "{error}");
+    check(consumer().wait_at_broker()).await.unwrap();
+    check(consumer().wait_in_inbox(Waiting::new())).await.unwrap();
+}

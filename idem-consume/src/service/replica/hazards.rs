@@ -29,7 +29,7 @@ pub(super) fn check_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) 
              run later messages before the waiting ones",
             own.name
         );
-        findings.push(Finding::warning(CHECK, what, "call `wait_in_inbox` on every replica"));
+        findings.push(Finding::warning(CHECK, what, "let all replicas wait in the same place, and do not leave messages in the inbox when you change to `wait_at_broker`"));
     }
     let live = knowledge.others.iter().filter(|process| process.presence.is_live());
     let mut consumers = live.flat_map(|process| &process.consumers);

@@ -1,13 +1,13 @@
 //! Creates a service's tables, and checks that its database suits it.
 
 use idem::doctor::Severity;
-use idem::internal::{FinishedMessages, QueueName};
+use idem::internal::{FinishedMessages, Program, QueueName, Source};
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
 use idem::replicas::{Consumer, Replicas};
 use idem::{Backend, DeadLetters, Outbox};
 
-use crate::error::Error;
+use crate::error::{Error, describe};
 use crate::health::finding::Finding;
 use crate::service::builder::{Events, Settings};
 use crate::service::health::NO_RELAY;
@@ -116,23 +116,32 @@ pub(super) async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result
 }
 
 /// Creates the inbox's table or checks that it exists, if any consumer needs it, or a web process sends there.
-pub(super) async fn prepare_inbox<DB: Backend>(
-    settings: &Settings<DB>,
-    loops: &[CheckedLoop<DB>],
-) -> Result<(), Error> {
-    let consumers = loops.iter().map(|checked| &checked.runner.shared);
-    let with_inbox = consumers.filter(|shared| shared.inbox().is_some());
-    let mut names: Vec<&String> = with_inbox.map(|shared| &shared.settlement.status.consumer).collect();
-    names.extend(&settings.inboxes_for_workers);
-    // All inboxes share one table, so any of them will do.
-    if let Some(name) = names.first() {
-        let queue = idem::inbox::Queue::new(&settings.pool, *name);
-        if settings.migrates {
-            queue.migrate().await.map_err(Error::Database)?;
-        }
-        queue.check_table().await.map_err(Error::Database)?;
+pub(super) async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, program: &Program) -> Result<(), Error> {
+    let with_inbox: Vec<&Source> = program.sources.iter().filter(|source| source.has_inbox).collect();
+    if with_inbox.is_empty() && settings.inboxes_for_workers.is_empty() {
+        return Ok(());
     }
-    Ok(())
+
+    // All inboxes share one table, so any name will do.
+    let queue = idem::inbox::Queue::new(&settings.pool, "check");
+    let prepared = async {
+        if settings.migrates {
+            queue.migrate().await?;
+        }
+        queue.check_table().await
+    };
+    let Err(error) = prepared.await else {
+        return Ok(());
+    };
+    match with_inbox.iter().find(|source| !source.has_chosen) {
+        Some(source) if !is_away(&error) => Err(Error::Settings(format!(
+            "the failed messages of `{}` wait in the inbox, whose table cannot be used: {}. To do without it, call \
+             `.wait_at_broker()` on the `Consumer`",
+            source.address.name,
+            describe(&error)
+        ))),
+        _ => Err(Error::Database(error)),
+    }
 }
 
 /// Creates the table of finished messages if the service keeps any, and checks that it can be written.

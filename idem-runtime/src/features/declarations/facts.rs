@@ -2,6 +2,7 @@
 //! still open, waiting messages and running processes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use sqlx::Pool;
 
@@ -14,6 +15,7 @@ use crate::features::declarations::declaration::Address;
 use crate::features::declarations::program::Program;
 use crate::features::declarations::record::{RecordEntry, Role};
 use crate::features::declarations::table::{Snapshot, failed};
+use crate::features::health::thresholds::DEPLOY;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::registry::recorded::decode;
@@ -40,6 +42,8 @@ pub(super) struct Facts {
     pub(super) with_effects: BTreeSet<String>,
     /// The consumers that have dead letters, or messages that wait for them in the inbox table.
     pub(super) with_waiting_work: BTreeSet<String>,
+    /// The consumers that have messages waiting in the inbox table.
+    pub(super) with_copies: BTreeSet<String>,
     /// The names of the `Consumer`s that have rows in the inbox.
     pub(super) with_inbox_rows: BTreeSet<String>,
     /// For each inbox that loses a route, the types of its messages.
@@ -66,6 +70,8 @@ pub(super) struct Fleet {
     processes: BTreeMap<i64, Liveness>,
     /// What each process routes, also those that have ended.
     pub(super) workers: Vec<Worker>,
+    /// The `Consumer`s of those processes.
+    pub(super) readers: Vec<Reader>,
     /// The consumer name and the address of each handler in processes that started without recording their
     /// declarations.
     pub(super) undeclared: BTreeSet<(String, Address)>,
@@ -81,6 +87,25 @@ pub(super) struct Fleet {
 pub(super) struct Worker {
     pub(super) role: Role,
     pub(super) is_running: bool,
+}
+
+/// One `Consumer` of one process.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) address: Address,
+    pub(super) has_inbox: bool,
+    pub(super) is_running: bool,
+    /// The time since its process first reported.
+    uptime: Duration,
+    /// The time since its process last reported.
+    pub(super) silence: Duration,
+}
+
+impl Reader {
+    /// Whether it has run after the other started, and not been left behind by it for longer than a deploy takes.
+    pub(super) fn is_restarting_beside(&self, other: &Self) -> bool {
+        self.silence < other.uptime && self.silence < other.silence + DEPLOY
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,7 +173,7 @@ impl Facts {
                 &mut facts.with_effects,
             ),
             (&INBOX_TABLE, rows, &mut facts.with_inbox_rows),
-            (&INBOX_TABLE, copies, &mut facts.with_waiting_work),
+            (&INBOX_TABLE, copies, &mut facts.with_copies),
         ];
         for (table, lookups, names) in optional {
             if let Some(result) = autonomous::run_if_possible(&mut guard, table, &statements(&lookups)).await? {
@@ -157,6 +182,7 @@ impl Facts {
         }
 
         // Dead letters count as waiting work too.
+        facts.with_waiting_work.clone_from(&facts.with_copies);
         let letters = for_consumers(LETTERS.name, "AND state <> 'archived'");
         if let Some(result) = autonomous::run_if_possible(&mut guard, &LETTERS, &statements(&letters)).await? {
             facts.with_waiting_work.extend(found(&letters, &result)?);
@@ -346,7 +372,6 @@ impl Fleet {
     /// false, if the tables of processes cannot be used.
     #[cfg(feature = "outbox")]
     async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
-        use crate::features::health::thresholds::DEPLOY;
         use crate::features::replicas::{self, Replicas};
 
         let Some(replicas) = Replicas::read_if_possible(pool).await? else {
@@ -380,9 +405,17 @@ impl Fleet {
 
             let mut routed = BTreeSet::new();
             for consumer in &process.consumers {
+                let address = convert(process.address(consumer));
                 for handler in &consumer.handlers {
-                    routed.insert((handler.consumer.clone(), convert(process.address(consumer))));
+                    routed.insert((handler.consumer.clone(), address.clone()));
                 }
+                fleet.readers.push(Reader {
+                    address,
+                    has_inbox: consumer.has_inbox,
+                    is_running: process.presence.is_live(),
+                    uptime: process.uptime,
+                    silence: process.silence,
+                });
             }
 
             // If a process started without recording its declarations, only its report tells which handlers it runs.

@@ -15,7 +15,9 @@ use crate::features::declarations::program::{NewDeclaration, Program};
 use crate::features::declarations::record::{EntryStatus, THE_PROGRAM};
 use crate::features::declarations::refusal::{Refusal, how_to_accept};
 use crate::features::declarations::rules::roles::{self, Clash};
-use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
+use crate::features::declarations::rules::{
+    addresses, arrivals, ids, inboxes, keys, owners, routes, transfers, windows,
+};
 use crate::features::declarations::table::Snapshot;
 use crate::features::declarations::web_senders::{self, Rename};
 use crate::message::tombstone::time_of;
@@ -109,6 +111,10 @@ pub(super) fn plan(
     }
     for clash in clashes {
         decisions.decide_clash(clash, &hazards, &comparison);
+    }
+    for refused in inboxes::moves(program, facts) {
+        decisions.has_lasting_refusal |= refused.is_lasting;
+        decisions.findings.push(refused.error);
     }
     for prefix in prefixes {
         decisions.decide_prefix(prefix, &comparison);

@@ -19,6 +19,8 @@ pub struct Program {
     pub handlers: Vec<&'static Handler>,
     /// The handlers that are routed, once for each `Consumer`. `None` for a program that is not a service.
     pub routes: Option<Vec<(&'static Handler, Route)>>,
+    /// The `Consumer`s that the process runs.
+    pub sources: Vec<Source>,
     /// Whether the process runs its routes. A web process only declares them.
     pub consumes: bool,
     /// Tells whether some message type matches both of two patterns.
@@ -37,6 +39,19 @@ pub struct Program {
     pub senders: BTreeMap<String, BTreeSet<String>>,
     /// The patterns that the program has given to `ignore`.
     pub ignored: BTreeSet<String>,
+}
+
+/// A `Consumer` of the starting program.
+#[derive(Debug, Clone)]
+pub struct Source {
+    /// Its name and its queue.
+    pub address: Address,
+    /// Whether it keeps an order.
+    pub is_ordered: bool,
+    /// Whether its failed messages wait in the inbox.
+    pub has_inbox: bool,
+    /// Whether the program says so, and does not leave it to the default.
+    pub has_chosen: bool,
 }
 
 /// A declaration of the starting program, with its consumer's name.
@@ -59,6 +74,7 @@ impl Program {
             tenant: None,
             handlers,
             routes: None,
+            sources: Vec::new(),
             consumes: true,
             overlap: |one, other| one == other,
             relays: false,

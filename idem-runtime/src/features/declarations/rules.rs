@@ -4,6 +4,7 @@
 pub(super) mod addresses;
 pub(super) mod arrivals;
 pub(super) mod ids;
+pub(super) mod inboxes;
 pub(super) mod keys;
 pub(super) mod owners;
 pub(super) mod roles;
