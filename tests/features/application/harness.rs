@@ -211,3 +211,21 @@ async fn p15_the_harness_runs_out_the_retries_of_an_unmarked_error_before_it_lis
     // No time has passed.
     assert_eq!(world.applied().await, [""; 0]);
 }
+
+#[idempotent(key = "id", consumer = "unmarked", attempts = 3, retain = "forever")]
+async fn fail_unmarked(_tx: &mut Tx<'_, Db>, id: MessageId) -> anyhow::Result<()> {
+    anyhow::bail!("503")
+}
+
+#[tokio::test]
+async fn the_harness_obeys_a_consumer_whose_messages_wait_at_the_broker() {
+    let world = World::new().await;
+    let at_broker = |world: &World| {
+        let consumer = Consumer::new("orders", InMemory::new(), Id::Producer).wait_at_broker();
+        world.service(consumer.on("#", fail_unmarked))
+    };
+    let mut app = world.harness(at_broker).await;
+    app.allow_letters(1);
+    app.send("a", Event::new("paid", &())).await;
+    assert_eq!(app.letters().await[0].attempts, 1);
+}

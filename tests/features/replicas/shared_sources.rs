@@ -25,6 +25,7 @@ async fn report(world: &World, namespace: &str, queue: &str, handlers: &[&str]) 
     let mut consumer = Consumer::default();
     "orders".clone_into(&mut consumer.name);
     queue.clone_into(&mut consumer.queue);
+    consumer.has_inbox = true;
     for name in handlers {
         let mut handler = Handler::default();
         (*name).clone_into(&mut handler.consumer);

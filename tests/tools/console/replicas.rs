@@ -37,6 +37,7 @@ fn report(change: fn(&mut Part, Note)) -> Report {
     load.consumer = "orders".into();
     load.backlog = Some(500);
     let mut report = Report::default();
+    report.program = Some("nightly-export".into());
     report.parts = vec![part];
     report.loads = vec![load];
     report
@@ -70,7 +71,7 @@ async fn p20_the_overview_and_status_say_whether_processes_are_absent_stalled_or
     let hidden = Site::of(Console::new(&pool).hide_data()).await;
     assert!(!hidden.wait_for("/", "stalled for").await.body.contains("the cause&lt;"));
     member.report(Presence::Running, &stall).await.unwrap();
-    both_say(&["stalled for 12m", " in 1 process", "the cause", "500"]).await;
+    both_say(&["stalled for 12m", " in 1 process", "the cause", "500", "nightly-export"]).await;
 
     let loss = report(|part, note| part.loss = Some(note));
     member.report(Presence::Stopped, &loss).await.unwrap();
