@@ -3,6 +3,9 @@
 //! Workers that share a source and a program's name are versions of that program. Each source is judged by itself, so a worker is
 //! only replaced on a source by one that reads it.
 
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
 use crate::features::health::thresholds::DEPLOY;
 use crate::features::replicas::report::{Consumer, Handler, Presence, Process};
 
@@ -29,7 +32,7 @@ impl Process {
             .any(|own| other.handlers().any(|theirs| is_same(own, theirs)))
     }
 
-    pub(crate) fn handlers(&self) -> impl Iterator<Item = &Handler> {
+    pub(super) fn handlers(&self) -> impl Iterator<Item = &Handler> {
         self.consumers.iter().flat_map(|consumer| &consumer.handlers)
     }
 
@@ -42,20 +45,22 @@ impl Process {
         self.consumers.iter().all(|own| self.is_replaced_on(own, all))
     }
 
-    /// Whether a version of its program has taken its place on the source of this consumer, or any worker with all of its routes.
+    /// Whether a version of its program has taken its place on the source of this consumer.
     pub(super) fn is_replaced_on(&self, consumer: &Consumer, all: &[Self]) -> bool {
-        for other in all.iter().filter(|other| other.service == self.service) {
-            let Some(theirs) = other.on_source_of(consumer) else {
-                continue;
-            };
-            if other.follows(self) && other.is_version_of(self) {
-                return true;
-            }
-            if other.has_outlived(self) && theirs.has_all_routes_of(consumer) {
-                return true;
-            }
-        }
-        false
+        let mut readers = all.iter().filter(|other| other.on_source_of(consumer).is_some());
+        readers.any(|other| other.follows(self) && other.is_version_of(self))
+    }
+
+    /// Whether its program goes on under a new name: a worker with all of its routes has outlived it, and that one's name first
+    /// ran after it had started. Any other program may drop those routes, and count on this one to come back for them.
+    pub(super) fn is_renamed(&self, all: &[Self]) -> bool {
+        let mut survivors = all.iter().filter(|other| other.has_outlived(self));
+        survivors.any(|other| other.program_since() > self.started && other.has_all_routes_of(self))
+    }
+
+    /// When the first worker with its name started.
+    pub(super) fn program_since(&self) -> SystemTime {
+        self.report.program_since.unwrap_or(self.started)
     }
 
     /// Whether it has outlived the other by the time of a deploy, or is newer and has outlived the other's clean stop. So the
@@ -74,18 +79,21 @@ impl Process {
         let mut consumers = self.consumers.iter();
         consumers.find(|own| own.name == theirs.name && own.queue == theirs.queue)
     }
+
+    fn has_all_routes_of(&self, other: &Self) -> bool {
+        let has_all = |theirs: &Consumer| {
+            let own = self.on_source_of(theirs);
+            own.is_some_and(|own| own.reading == theirs.reading && routes(own).is_superset(&routes(theirs)))
+        };
+        self.service == other.service && other.consumers.iter().all(has_all)
+    }
 }
 
-impl Consumer {
-    fn has_all_routes_of(&self, other: &Self) -> bool {
-        self.reading == other.reading && other.routes().all(|theirs| self.routes().any(|own| own == theirs))
+/// Returns each handler's `consumer`, with each of its patterns.
+fn routes(consumer: &Consumer) -> BTreeSet<(&String, &String)> {
+    let mut routes = BTreeSet::new();
+    for handler in &consumer.handlers {
+        routes.extend(handler.patterns.iter().map(|pattern| (&handler.consumer, pattern)));
     }
-
-    /// Each handler's `consumer`, with each of its patterns.
-    fn routes(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.handlers.iter().flat_map(|handler| {
-            let patterns = handler.patterns.iter();
-            patterns.map(|pattern| (&handler.consumer, pattern))
-        })
-    }
+    routes
 }

@@ -116,25 +116,32 @@ fn on_pdfs(mut process: Process) -> Process {
 
 #[test]
 #[rustfmt::skip]
-fn p20_a_worker_is_replaced_by_its_own_program_or_by_one_with_all_of_its_routes_and_only_on_their_sources() {
+fn p20_a_worker_is_replaced_only_by_its_own_program_and_only_on_their_sources() {
     let mut on_both = gone("job/b", 900);
     on_both.consumers.extend(on_pdfs(live("c")).consumers);
     let mut waiving = live("a");
     waiving.report.waives_shared_source = true;
-    let cases: [(&str, Vec<Process>, &[i64]); 11] = [
+    let cases: [(&str, Vec<Process>, &[i64]); 10] = [
         ("a rewritten handler", vec![live("a:paid"), gone("b:paid", 1)], &[]),
         ("a long canary that has removed one", vec![live("a"), gone("a b", 1)], &[]),
         ("a program with the same type", vec![live("a:paid"), gone("job/b:paid", 900)], &[1]),
         ("one with all handlers and one more", vec![live("a"), gone("job/a b", 900)], &[1]),
         ("one with a wider route", vec![live("a"), gone("job/a:a,b", 900)], &[1]),
-        ("a former name", vec![live("a b"), gone("old/a", 600)], &[]),
-        ("the same before ten minutes", vec![live("a b"), gone("old/a", 599)], &[1]),
+        ("one with fewer routes", vec![live("a b"), gone("job/a", 900)], &[1]),
         ("a program beside a waiver", vec![waiving, gone("job/b", 900)], &[1]),
         ("a program whose name also runs on another source", vec![live("a"), gone("job/b", 900), on_pdfs(live("job/c"))], &[1, 2]),
         ("the same if it has read both", vec![live("a"), on_both, on_pdfs(live("job/c"))], &[1, 2]),
         ("a row without a name", vec![live("a"), gone("?/a b", 900)], &[1]),
     ];
     assert_owed(cases);
+}
+
+#[test]
+fn p20_only_a_new_name_with_all_of_a_workers_routes_takes_its_place() {
+    assert!(gone("old/a", 600).is_renamed(&[live("a b")]));
+    assert!(!gone("old/a", 599).is_renamed(&[live("a b")]));
+    assert!(!gone("old/a c", 600).is_renamed(&[live("a b")]));
+    assert!(!worker("job/a", Stopped, 900, 600).is_renamed(&[live("a b")]));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Deploys, stops and kills programs at random, and checks whom each worker owes messages. The oracle is each process's true
-//! program. The rule only knows its name, which may change, and which a program on another source may have too.
+//! program. The rule only knows its name, which a program on another source may have too.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::features::replicas::report::SILENT_AFTER;
 
 /// The programs of a service, each with the versions that may follow each other. A web process belongs to the first.
-const SERVICES: [&[&[&str]]; 7] = [
+const SERVICES: [&[&[&str]]; 6] = [
     &[&["a", "a x", "a y"], &["job/b", "job/b z"]],
     // An only handler is rewritten, beside a program with its type, or with every type.
     &[&["a:paid", "x:paid"], &["job/b:paid", "job/y:paid"], &["script/c:#"]],
@@ -18,10 +18,8 @@ const SERVICES: [&[&[&str]]; 7] = [
         &["s a", "s a x", "s a:a,wider", "a"],
         &["job/s b", "job/s:s,wider b", "job/b"],
     ],
-    &[&["s a", "s a x"], &["job/s"]],
+    &[&["s a", "s a x", "a"], &["job/s"]],
     &[&["a", "a:a,wider"], &["job/a b", "job/a:a,wider b"]],
-    // The first program changes its name.
-    &[&["a", "renamed/a"], &["job/b:a", "job/b:a z"]],
     // Two programs have one name, but different sources.
     &[&["a", "a x"], &["job/b", "job/y"], &["job/pdf", "job/pdf z"]],
 ];
@@ -76,7 +74,7 @@ impl World {
         });
         let rows = self.rows();
         for (life, row) in self.lives.iter_mut().filter(|life| life.has_row).zip(&rows) {
-            life.has_row = row.is_web() || row.silence < DEPLOY || !row.is_replaced(&rows);
+            life.has_row = row.is_web() || row.silence < DEPLOY || !(row.is_replaced(&rows) || row.is_renamed(&rows));
         }
         self.assert_nobody_misses_a_message();
     }
@@ -141,6 +139,9 @@ impl World {
         if life.is_on_pdfs() {
             process = on_pdfs(process);
         }
+        let first = self.lives.iter().find(|other| other.program == life.program);
+        process.report.program_since =
+            first.map(|first| UNIX_EPOCH + Duration::from_secs(NOW - self.now + first.started));
         restarted(process, self.now - life.routes_since)
     }
 
@@ -209,7 +210,10 @@ fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not
             ..World::default()
         };
 
-        world.deploy(&[version(&mut rng, 0)], &mut rng);
+        // A new program with all of another's routes looks like its new name, until that one has started again.
+        for program in (0..programs.len()).chain(0..programs.len()) {
+            world.deploy(&[version(&mut rng, program)], &mut rng);
+        }
         for _ in 0..12 {
             let running = world.running_workers();
             let program = rng.usize(..programs.len());
