@@ -115,6 +115,10 @@ impl<DB: Backend> Message<DB> {
 
     origin::getters!();
 
+    pub(crate) fn pool(&self) -> &Pool<DB> {
+        self.workers.pool()
+    }
+
     /// The source to pass to the handler.
     pub fn source(&self) -> On<&Pool<DB>> {
         self.received.on(self.workers.pool())

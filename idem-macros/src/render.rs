@@ -428,13 +428,6 @@ impl DeliveryPrinter<'_> {
             statements.extend(quote!(#runs.settings(#settings);));
         }
 
-        // A service may supply a fingerprint for a message whose id is not unique.
-        let is_message_id = |(name, value): &(&str, String)| *name == "key" && value == "MessageId";
-        if !self.args.has("pool") && normal_form::parts(self.handler, self.args).iter().any(is_message_id) {
-            let message = self.message();
-            statements.extend(quote!(let #message = #message.with_content_of(#private::Source::received(&#source));));
-        }
-
         // With the argument `received`, attach the message as it was received, which a dead letter would store.
         if let Some(received) = &self.args.received {
             let private = self.runtime.at(received.span());

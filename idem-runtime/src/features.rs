@@ -9,6 +9,8 @@ pub(crate) mod archive;
 pub(crate) mod attempts;
 pub(crate) mod background;
 pub mod coalescing;
+#[cfg(all(feature = "fingerprint", feature = "outbox"))]
+pub(crate) mod content_ids;
 pub(crate) mod dead_letters;
 #[cfg(feature = "declarations")]
 pub mod declarations;

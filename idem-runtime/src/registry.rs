@@ -296,6 +296,13 @@ impl Handler {
         self.normal_form.contains(&("key", "MessageId"))
     }
 
+    /// Whether its attribute has this argument.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_argument(&self, name: &str) -> bool {
+        self.normal_form.iter().any(|(own, _)| *own == name)
+    }
+
     #[must_use]
     pub const fn effect_facts(mut self, effects: &'static [EffectFacts]) -> Self {
         self.effect_facts = effects;

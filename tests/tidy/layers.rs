@@ -29,7 +29,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "features/engines features/reach",
         "features/format",
         "features/pruning",
-        "features/archive features/history",
+        "features/archive features/content_ids features/history",
         "features/dead_letters",
         "features/attempts",
         "features/coalescing features/failures",

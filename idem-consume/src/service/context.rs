@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
-use idem::internal::{placeholder_after, split_sender};
+use idem::internal::{erased, placeholder_after, split_sender};
 use idem::retention::Handler as Declared;
 
 use crate::brokers::INBOX;
@@ -14,7 +14,7 @@ use crate::consumer::hazards;
 use crate::health::blocking;
 use crate::inbox::resends::{ResendWatch, Warn};
 use crate::message::Message;
-use crate::message::reader::{OpenEnvelope, Reader};
+use crate::message::reader::Reader;
 use crate::service::batches::{BatchMessage, Batcher};
 use crate::service::content::{AnyInbox, Content, inner};
 use crate::service::debezium;
@@ -64,7 +64,13 @@ impl Context {
         let opening = message.open(reader);
         let opened = opening.map_err(|fault| HandlerError::new(Marked::permanent(fault)))?;
         let inner = inner(message, opened.as_deref());
-        let id = Arc::clone(&message.id);
+        let id = match opened.as_deref() {
+            Some(event) if debezium::is_keyed_by_position(declared, message.id(), event) => {
+                let id = erased(debezium::id_of_row(declared, reader, message, event));
+                id.await.map_err(HandlerError::new)?
+            }
+            _ => Arc::clone(&message.id),
+        };
         let own_inbox = self.own_inbox.clone();
         let content = Content {
             id,
@@ -77,18 +83,7 @@ impl Context {
             refuse_placeholder(&content)?;
         }
 
-        let may_share_id = |opened: &OpenEnvelope| debezium::is_position(message.id(), opened);
-        let delivery = if opened.as_deref().is_some_and(may_share_id) && declared.is_keyed_by_message_id() {
-            let call = Arc::clone(call);
-            let batcher = batcher.cloned();
-            let message = message.clone();
-            let original = debezium::original_data(&message.received, reader);
-            debezium::deliver(message.received.clone(), original, content.share(), move |content| {
-                start(&call, batcher.as_ref(), &message, content)
-            })
-        } else {
-            start(call, batcher, message, &content)
-        };
+        let delivery = start(call, batcher, message, &content);
         // The hooks have already seen a panic, so they skip the call that only counts it.
         let hooks = if !self.hooks.is_empty() && message.has_panicked() {
             &[]

@@ -1,48 +1,69 @@
-//! Tells apart Debezium's CloudEvents that share an id, as the rows of a snapshot or a COPY do.
-//!
-//! The first to arrive claims the id, with a hash of its data as the fingerprint. An event with other data then claims `ID#HASH`. So
-//! the claims of earlier releases, which have no fingerprint, still make their events duplicates.
+//! Tells apart Debezium's CloudEvents that share an id, as the rows of a snapshot or a COPY do. Each is delivered as `ID#HASH`, with
+//! a hash of its table and its data.
 
 use std::sync::Arc;
 
-use idem::Received;
-use idem::error::AsError as _;
+use idem::Backend;
 use idem::internal::decode::exact_header;
+use idem::internal::{earlier_id, id_with_content};
+use idem::retention::Handler as Declared;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
+use crate::message::Message;
 use crate::message::reader::{OpenEnvelope, Reader};
-use crate::service::content::Content;
-use crate::service::handler::Delivering;
 
-/// Whether this id is one that Debezium has made from a position in the database's log.
-pub(super) fn is_position(id: &str, opened: &OpenEnvelope) -> bool {
+/// The attributes that say which table an event is from.
+const TABLE: [&str; 4] = [
+    "ce-iodebeziumdb",
+    "ce-iodebeziumschema",
+    "ce-iodebeziumtable",
+    "ce-iodebeziumcollection",
+];
+
+/// An event's data under `json.schemas.enable`. Its schema changes with each migration, also in a row that is sent again.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WithSchema<'a> {
+    #[serde(rename = "schema")]
+    _schema: &'a RawValue,
+    #[serde(borrow)]
+    payload: &'a RawValue,
+}
+
+/// Whether this handler's key is an id that Debezium has made from a position in the database's log. A handler with a version or a
+/// fingerprint compares messages in its own way.
+pub(super) fn is_keyed_by_position(handler: &Declared, id: &str, opened: &OpenEnvelope) -> bool {
     let attribute = |name| exact_header(&opened.headers, name).unwrap_or_default();
     opened.is_cloud_event
         && attribute("ce-source").starts_with(b"/debezium/")
         && attribute("ce-id").starts_with(b"name:")
         && id.as_bytes().ends_with(attribute("ce-id"))
+        && handler.is_keyed_by_message_id()
+        && !handler.has_version
+        && !handler.has_argument("fingerprint")
 }
 
-/// Returns the data that an event had before an operator corrected its dead letter. A redelivery has that data too.
-pub(super) fn original_data(received: &Received, reader: &Reader) -> Option<Vec<u8>> {
-    let original = received.original_payload()?;
-    let opened = reader.open(original, received.headers()).ok()??;
-    Some(opened.payload(original).to_vec())
-}
+/// Returns the id under which the handler gets this event.
+pub(super) async fn id_of_row<DB: Backend>(
+    handler: &Declared,
+    reader: &Reader,
+    message: &Message<DB>,
+    opened: &OpenEnvelope,
+) -> Result<Arc<str>, idem::Error> {
+    // If an operator has corrected the event's dead letter, go by what it was before. A redelivery has that data too.
+    let payload = message.received.original_payload().unwrap_or(message.payload());
+    let original = match message.received.original_payload() {
+        Some(original) => reader.open(original, message.headers()).ok().flatten(),
+        None => None,
+    };
+    let event = original.as_deref().unwrap_or(opened);
+    let data = event.payload(payload);
+    if let Some(id) = earlier_id(message.pool(), handler, message.id(), data).await? {
+        return Ok(id.into());
+    }
 
-/// Delivers an event under its id, or under a longer one if that belongs to another event.
-pub(super) fn deliver(
-    received: Received,
-    original_data: Option<Vec<u8>>,
-    mut content: Content,
-    start: impl Fn(&Content) -> Delivering + Send + 'static,
-) -> Delivering {
-    Box::pin(async move {
-        let hash = received.compare_content(original_data.as_deref().unwrap_or(content.payload()));
-        match start(&content).await {
-            Err(error) if received.has_other_content(error.as_error()) => {}
-            result => return result,
-        }
-        content.id = Arc::from(format!("{}#{hash}", content.id));
-        start(&content).await
-    })
+    let table = TABLE.map(|name| exact_header(&event.headers, name).unwrap_or_default());
+    let row = serde_json::from_slice::<WithSchema<'_>>(data).map_or(data, |both| both.payload.get().as_bytes());
+    Ok(id_with_content(message.id(), &table, row).into())
 }

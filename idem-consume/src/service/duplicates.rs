@@ -115,7 +115,7 @@ fn hash_cloud_event<DB: Backend>(handler: &Declared, reader: &Reader, message: &
     let event = message.open(reader).ok()?.filter(|opened| opened.is_cloud_event)?;
 
     // Such events are told apart by their data, so a skipped one is a true duplicate.
-    if handler.is_keyed_by_message_id() && debezium::is_position(message.id(), &event) {
+    if debezium::is_keyed_by_position(handler, message.id(), &event) {
         return None;
     }
     Some((hash(event.id.as_ref().ok()?), hash(event.payload(message.payload()))))

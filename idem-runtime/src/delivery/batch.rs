@@ -115,22 +115,6 @@ impl<'a> Batch<'a> {
         if counts_attempts { self.with_letters() } else { self }
     }
 
-    /// For the attribute, if the key is a service's id: adds the fingerprints that the service has supplied, if any.
-    #[doc(hidden)]
-    pub fn with_content_of(mut self, received: Option<&Received>) -> Self {
-        if let (Ok(request), Some(received)) = (&mut self.request, received) {
-            for (index, message) in request.messages.iter_mut().enumerate() {
-                if let Some(member) = received.member(index) {
-                    member.supply_content(&mut message.fingerprint);
-                }
-            }
-            if request.has_letters {
-                self.single = request.single();
-            }
-        }
-        self
-    }
-
     /// For the attribute, after all other arguments: the handler has `attempts`.
     #[doc(hidden)]
     pub fn with_letters(mut self) -> Self {

@@ -238,17 +238,6 @@ impl<'a> Delivery<'a> {
         if counts_attempts { self.with_letters() } else { self }
     }
 
-    /// For the attribute, if the key is a service's id: adds the fingerprint that the service has supplied, if any.
-    #[doc(hidden)]
-    pub fn with_content_of(self, received: Option<&Received>) -> Self {
-        self.set(|request| {
-            if let (Some(received), None) = (received, request.version) {
-                received.supply_content(&mut request.fingerprint);
-            }
-            Ok(())
-        })
-    }
-
     /// Says that the message may be dead-lettered, as it may under `attempts`.
     #[doc(hidden)]
     pub fn with_letters(self) -> Self {

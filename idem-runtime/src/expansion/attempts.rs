@@ -116,12 +116,6 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let policy = &attempt.received.0.policy;
         let identity = hash(message.identity());
         attempt.received.unfinished().ended(identity);
-
-        // If another message has this id, the service calls the handler again with another one, so nothing has failed.
-        if matches!(ended.result, Err(Origin::Library(Error::Mismatch))) && attempt.received.trail().content.is_some() {
-            let _ = record(&mut attempt, self.driver.slot.guard.take(), message, None).await;
-            return ended;
-        }
         let failure = match &ended.result {
             Ok(outcome) => {
                 attempt.received.succeeded(message.consumer, identity, outcome);

@@ -1,8 +1,6 @@
 //! `Received`: what came from the broker in one delivery.
 
 mod aborts;
-#[cfg(all(feature = "fingerprint", feature = "outbox"))]
-mod content;
 pub(crate) mod results;
 
 use std::fmt;
@@ -271,13 +269,11 @@ impl Received {
         self.0.attempt.unwrap_or(1).max(1 + u32::from(self.0.is_redelivered))
     }
 
-    /// Gives a claim without a fingerprint the one that a service has supplied, if any. One that has its own does not use that.
-    pub(crate) fn supply_content(&self, fingerprint: &mut Option<Digest>) {
-        let content = &mut self.trail().content;
-        match fingerprint {
-            Some(_) => *content = None,
-            None => *fingerprint = *content,
-        }
+    /// If this is the replay of a corrected dead letter, returns the payload with which that arrived.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn original_payload(&self) -> Option<&[u8]> {
+        self.0.original.as_deref().map(Vec::as_slice)
     }
 
     pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {

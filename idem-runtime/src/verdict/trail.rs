@@ -45,8 +45,6 @@ pub(crate) struct Trail {
     pub(crate) has_unmarked_error: bool,
     /// Whether a rollback has left a write in a table without transactions, which a retry would repeat.
     pub(crate) has_lasting_write: bool,
-    /// The fingerprint that a service supplies for a message whose id may not be unique.
-    pub(crate) content: Option<fingerprint::Digest>,
     /// The last payload that could not be decoded.
     pub(crate) undecoded: Option<Undecoded>,
     /// Whether a batch refused the message, because it failed before or may have crashed a process.

@@ -85,7 +85,7 @@ async fn p17_a_row_that_comes_again_in_other_formatting_is_a_duplicate() {
 }
 
 #[tokio::test]
-async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_has_claimed_the_id() {
+async fn p15_a_row_that_has_failed_is_replayed_once_whichever_row_came_first() {
     for (failing, has_inbox) in [("row 0", true), ("row 1", true), ("row 0", false), ("row 1", false)] {
         let test = Test::new().await;
         test.script.fail(failing, Fault::Permanent);
@@ -141,7 +141,8 @@ async fn p17_a_claim_without_a_fingerprint_stays_a_duplicate_and_so_does_another
     let test = Test::new().await;
     send_snapshot(&test, "/debezium/postgresql/shop", 0..1);
     test.settle(routes(&test, true)).await;
-    let as_in_older_releases = sqlx::raw_sql("UPDATE processed_messages SET fingerprint = NULL");
+    let as_in_older_releases =
+        sqlx::raw_sql("UPDATE processed_messages SET message_id = split_part(message_id, '#', 1)");
     as_in_older_releases.execute(&test.pool).await.unwrap();
     send_snapshot(&test, "/debezium/postgresql/shop", 0..3);
     send_snapshot(&test, "/shop", 7..8);
@@ -149,4 +150,68 @@ async fn p17_a_claim_without_a_fingerprint_stays_a_duplicate_and_so_does_another
     send_snapshot(&test, "/shop", 8..9);
     test.settle(routes(&test, true)).await;
     assert_eq!(test.sorted_effects().await, ["row 0", "row 7"]);
+}
+
+fn send_row(test: &Test, table: &str, data: &Value) {
+    let event = json!({
+        "specversion": "1.0", "source": "/debezium/postgresql/shop", "id": ID, "type": "Row", "data": data,
+        "iodebeziumdb": "shop", "iodebeziumschema": "public", "iodebeziumtable": table,
+    });
+    test.send("queue", "", &event.to_string());
+}
+
+#[tokio::test]
+async fn p2_rows_that_come_again_with_another_schema_block_are_duplicates() {
+    let test = Test::new().await;
+    for version in 1..3 {
+        for row in 0..20 {
+            send_row(
+                &test,
+                "orders",
+                &json!({"schema": {"version": version}, "payload": {"after": row}}),
+            );
+        }
+        test.settle(routes(&test, true)).await;
+    }
+    assert_eq!(test.effects().await.len(), 20);
+}
+
+#[tokio::test]
+async fn p2_equal_rows_of_two_tables_each_take_effect() {
+    let test = Test::new().await;
+    for table in ["orders", "invoices", "orders"] {
+        for row in 0..10 {
+            send_row(&test, table, &json!({"row": row}));
+        }
+    }
+    test.settle(routes(&test, true)).await;
+    assert_eq!(test.effects().await.len(), 20);
+}
+
+#[tokio::test]
+async fn p15_each_row_has_attempts_of_its_own() {
+    let test = Test::new().await;
+    test.script.fail("row 0", Fault::Transient);
+    test.script.fail("row 1", Fault::Transient);
+    send_snapshot(&test, "/debezium/postgresql/shop", 0..2);
+    test.settle(routes(&test, true)).await;
+    let letters = DeadLetters::new(&test.pool).list(&Filter::all(), 10).await.unwrap();
+    let attempts: Vec<_> = letters.iter().map(|letter| letter.attempts).collect();
+    assert_eq!(attempts, [3, 3]);
+}
+
+#[tokio::test]
+async fn p17_the_claims_of_0_1_9_make_their_rows_duplicates_and_no_others() {
+    let test = Test::new().await;
+    test.settle(routes(&test, true)).await;
+    let id = format!("/debezium/postgresql/shop {ID}");
+    let first = idem::Delivery::of("rows", &id).fingerprint(&"bceda1ee1f372cc6c4283a79e76f86e4");
+    let second = idem::Delivery::of("rows", &format!("{id}#ffecfd529e4ad5d81f38f1a6702091bf"));
+    for delivery in [first, second] {
+        let outcome = delivery.once(&test.pool, async |_| sqlx::Result::Ok(())).await;
+        assert!(outcome.unwrap().is_processed());
+    }
+    send_snapshot(&test, "/debezium/postgresql/shop", 0..3);
+    test.settle(routes(&test, true)).await;
+    assert_eq!(test.sorted_effects().await, ["row 2"]);
 }
