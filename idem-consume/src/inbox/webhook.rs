@@ -2,6 +2,7 @@
 
 mod body;
 mod message;
+pub(crate) mod mode;
 mod route;
 mod secrets;
 mod senders;
@@ -47,7 +48,7 @@ type Verifier = Box<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Acceptan
 /// }
 ///
 /// async fn run(pool: sqlx::PgPool, secret: &str) -> anyhow::Result<()> {
-///     let stripe = Webhook::stripe(secret)?.livemode(true)?;
+///     let stripe = Webhook::stripe(secret)?.livemode(std::env::var("ENVIRONMENT")? == "production")?;
 ///     let service = Service::new(&pool, "shop")
 ///         .webhook("/stripe", stripe)
 ///         .on("stripe:invoice.paid", book)
@@ -62,7 +63,7 @@ pub struct Webhook {
     tolerance: Duration,
     max_bytes: usize,
     key: Option<&'static str>,
-    /// If set, only Stripe's events whose field `livemode` has this value are stored.
+    /// The mode of Stripe's events that the program has asked for.
     livemode: Option<bool>,
     /// Warnings about secrets that look wrong. These texts never quote a secret.
     doubts: Vec<&'static str>,
@@ -216,11 +217,17 @@ impl Webhook {
         self
     }
 
-    /// Stores only Stripe's live events, or with `false` only its test events. The others get a 204, and are counted.
-    /// Fails for any other sender.
+    /// Says whether this environment takes Stripe's live events or its test events. Take the value from your configuration. Fails for
+    /// any other sender.
     ///
-    /// Without this, test events are left out once the sender has sent a live one, because Stripe Connect sends both to a live
-    /// endpoint. The database remembers that for each namespace and sender, until `idem adopt`.
+    /// | Call | A test event | A live event |
+    /// |---|---|---|
+    /// | `livemode(true)` | gets a 204, and is only counted | is handled |
+    /// | `livemode(false)` | is handled | becomes a dead letter |
+    /// | none | is handled, but one of a connected account becomes a dead letter | is handled |
+    ///
+    /// The replay of such a dead letter checks the mode again, so the webhook has to be running then, in this process or in a
+    /// service on the same database.
     pub fn livemode(mut self, is_live: bool) -> Result<Self, Error> {
         if !matches!(self.check, Check::Signed(Sender::Stripe, _)) {
             return Err(Error::Settings(

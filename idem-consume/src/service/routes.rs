@@ -435,6 +435,10 @@ impl<DB: Backend> Routes<DB> {
             if found.is_empty() {
                 routes.check_former_routes(received, opened, &context)?;
             }
+            #[cfg(feature = "webhooks")]
+            if !found.is_empty() && routes.reader.system == INBOX {
+                crate::inbox::webhook::mode::check(received)?;
+            }
             Ok(found.iter().filter_map(|index| targets.get(*index)).cloned().collect())
         })
     }

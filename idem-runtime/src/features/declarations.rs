@@ -103,8 +103,6 @@ pub(crate) mod declaration;
 mod facts;
 pub(crate) mod hazard;
 mod history;
-#[cfg(feature = "effects")]
-pub(crate) mod live_senders;
 pub(crate) mod lost_routes;
 mod owner_check;
 mod plan;

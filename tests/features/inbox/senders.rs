@@ -2,96 +2,84 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use idem::Event;
-use idem::operator::Actions;
+use idem::failures::Filter;
 use idem::replicas::Replicas;
+use idem::{DeadLetters, Event};
+use idem_consume::Service;
 use idem_consume::service::Harness;
-use idem_consume::{Inbox, Service};
+use idem_consume::testing::InMemory;
 use idem_tests::consuming::until;
 
-use super::webhook_edges::{SECRET, app, from_stripe, status, stored, stripe, stripe_event};
+use super::webhook_edges::{SECRET, app, from_stripe, status, stripe, stripe_event};
 use super::world::{Running, World, book};
 
+/// An id that begins with `connect` belongs to a connected account.
 fn in_mode(id: &str, is_live: bool) -> Request<Body> {
-    from_stripe(
-        "/",
-        SECRET,
-        &format!(r#"{{"id": "{id}", "type": "book", "livemode": {is_live}}}"#),
-    )
-}
-
-/// Runs a service once, so that the database has the table of declarations.
-async fn declare(world: &World) {
-    world
-        .finish([Running::start(world.short_form().on("book", book))])
-        .await;
-}
-
-#[tokio::test]
-async fn p18_test_events_are_left_out_in_every_process_once_their_sender_has_sent_a_live_one() {
-    let world = World::new().await;
-    declare(&world).await;
-    let named = |name| app(&world, stripe().name(name).unwrap());
-    let first = named("eu");
-    for (route, id, is_live) in [
-        (&first, "before", false),
-        (&first, "live", true),
-        (&first, "after", false),
-        (&named("eu"), "in-another-process", false),
-        (&named("us"), "of-another-sender", false),
-        (
-            &app(&world, stripe().name("eu").unwrap().livemode(false).unwrap()),
-            "wanted",
-            false,
-        ),
-    ] {
-        assert_eq!(status(route, in_mode(id, is_live)).await, 204);
+    let mut event = serde_json::json!({ "id": id, "type": "book", "livemode": is_live });
+    if id.starts_with("connect") {
+        event["account"] = "acct_1".into();
     }
-    let expected = [
-        "eu:before eu:book",
-        "eu:live eu:book",
-        "us:of-another-sender us:book",
-        "eu:wanted eu:book",
-    ];
-    assert_eq!(stored(&world).await, expected);
+    from_stripe("/", SECRET, &event.to_string())
+}
+
+/// Runs a worker until it has no message and no replay left.
+async fn work(world: &World) {
+    let service = world.short_form().on("#", book);
+    service.run_until_settled(&InMemory::new()).await.unwrap();
+}
+
+async fn replay(world: &World) {
+    DeadLetters::new(&world.pool).replay(&Filter::all()).await.unwrap();
+    work(world).await;
+}
+
+async fn errors(world: &World) -> Vec<String> {
+    let letters = DeadLetters::new(&world.pool).list(&Filter::all(), 10).await.unwrap();
+    letters.into_iter().map(|letter| letter.error).collect()
 }
 
 #[tokio::test]
-async fn p18_a_live_event_does_not_silence_a_sandbox_with_its_own_inbox_or_path() {
+async fn p18_without_livemode_only_a_connected_accounts_test_event_is_a_dead_letter() {
     let world = World::new().await;
-    declare(&world).await;
-    let sandbox = Inbox::new(&world.pool, "sandbox");
-    let unnamed = || world.inbox.webhook(stripe().unnamed());
-    let app = axum::Router::new()
-        .route("/", unnamed())
-        .route("/other-path", unnamed())
-        .route("/named", world.inbox.webhook(stripe().name("eu").unwrap()))
-        .route("/other-inbox", sandbox.webhook(stripe().name("eu").unwrap()));
-    for (path, is_live) in [
-        ("/", true),
-        ("/named", true),
-        ("/other-path", false),
-        ("/other-inbox", false),
+    work(&world).await;
+    let route = app(&world, stripe());
+    for (id, is_live) in [
+        ("connect-test", false),
+        ("connect-live", true),
+        ("live", true),
+        ("test", false),
     ] {
-        let mut request = in_mode(path, is_live);
-        *request.uri_mut() = path.parse().unwrap();
-        assert_eq!(status(&app, request).await, 204);
+        assert_eq!(status(&route, in_mode(id, is_live)).await, 204);
     }
-    assert_eq!(stored(&world).await.len(), 4);
+    work(&world).await;
+    let mut applied = world.applied("book").await;
+    applied.sort();
+    assert_eq!(applied, ["book connect-live", "book live", "book test"]);
+    let [error] = errors(&world).await.try_into().unwrap();
+    assert!(error.contains("`.livemode(is_production)`"), "{error}");
 }
 
 #[tokio::test]
-async fn p21_a_copy_of_production_gets_test_events_again_once_it_is_adopted() {
-    let world = World::new().await;
-    declare(&world).await;
-    assert_eq!(status(&app(&world, stripe()), in_mode("live", true)).await, 204);
-    assert_eq!(status(&app(&world, stripe()), in_mode("left-out", false)).await, 204);
+async fn p18_the_replay_of_an_event_in_another_mode_checks_the_mode_again() {
+    for (is_live, first_setting) in [(false, None), (true, Some(false))] {
+        let world = World::new().await;
+        let route = |setting: Option<bool>| match setting {
+            Some(is_production) => app(&world, stripe().livemode(is_production).unwrap()),
+            None => app(&world, stripe()),
+        };
+        assert_eq!(status(&route(first_setting), in_mode("connect", is_live)).await, 204);
+        work(&world).await;
+        for setting in [None, Some(!is_live)] {
+            let _running = route(setting);
+            replay(&world).await;
+            assert_eq!(world.applied("book").await, [""; 0]);
+            assert_eq!(errors(&world).await.len(), 1);
+        }
 
-    let actions = Actions::new(&world.pool, "a test");
-    let plan = actions.plan_adoption("staging", None).await.unwrap();
-    actions.apply_adoption(&plan).await.unwrap();
-    assert_eq!(status(&app(&world, stripe()), in_mode("test", false)).await, 204);
-    assert_eq!(stored(&world).await, ["live book", "test book"]);
+        let _running = route(Some(is_live));
+        replay(&world).await;
+        assert_eq!(world.applied("book").await, ["book connect"]);
+    }
 }
 
 #[tokio::test]

@@ -348,7 +348,7 @@ async fn p16_a_service_is_unhealthy_while_its_webhooks_wait_in_an_inbox_without_
 }
 
 #[tokio::test]
-async fn p18_a_stripe_route_with_livemode_ignores_events_of_the_other_mode() {
+async fn p18_a_live_stripe_route_leaves_test_events_out_but_a_test_route_stores_live_ones() {
     let world = World::new().await;
     let event = |id: &str, is_live: bool| {
         let body = format!(r#"{{"id": "{id}", "type": "book", "data": {{"livemode": true}}, "livemode": {is_live}}}"#);
@@ -361,7 +361,10 @@ async fn p18_a_stripe_route_with_livemode_ignores_events_of_the_other_mode() {
             assert_eq!(status(route, event(&format!("{name}-{is_live}"), is_live)).await, 204);
         }
     }
-    assert_eq!(stored(&world).await, ["live-true book", "test-false book"]);
+    assert_eq!(
+        stored(&world).await,
+        ["live-true book", "test-true book", "test-false book"]
+    );
     assert!(Webhook::github(SECRET).unwrap().livemode(true).is_err());
 }
 

@@ -13,9 +13,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
 use futures_util::future::BoxFuture;
 use idem::Backend;
+use idem::internal::NewRow;
 use idem::internal::compiled::entry;
-use idem::internal::{NewRow, is_live, record_as_live};
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::error::describe;
@@ -24,7 +24,8 @@ use crate::inbox::Inbox;
 use crate::inbox::statement::{LATE, MOST_REQUESTS, bounded};
 use crate::inbox::webhook::body::{BodyBudget, too_large};
 use crate::inbox::webhook::message::{self, RequestBody};
-use crate::inbox::webhook::senders::{self, Sender};
+use crate::inbox::webhook::mode::{self, Admission};
+use crate::inbox::webhook::senders::Sender;
 use crate::inbox::webhook::strays::Routed;
 use crate::inbox::webhook::traffic::{Outcome, Refusal, Traffic};
 use crate::inbox::webhook::verified::{Acceptance, Rejection};
@@ -79,8 +80,6 @@ struct Endpoint<DB: Backend> {
     /// Lets one request at a time store a large batch or a large message, because the database's driver copies it.
     storing: Mutex<()>,
     traffic: Arc<Traffic>,
-    /// Set once the sender is known to have sent a live event.
-    is_live: OnceCell<()>,
 }
 
 impl<DB: Backend> Endpoint<DB> {
@@ -89,14 +88,9 @@ impl<DB: Backend> Endpoint<DB> {
             Check::Signed(scheme, _) => Some(scheme),
             Check::Custom(_) => None,
         };
-        let traffic = Traffic::register(
-            inbox.pool(),
-            inbox.name(),
-            webhook.sender_name(),
-            webhook.kind(),
-            webhook.max_bytes,
-            move |headers| scheme.is_some_and(|scheme| scheme.require_signature(headers).is_ok()),
-        );
+        let traffic = Traffic::register(inbox.pool(), inbox.name(), &webhook, move |headers| {
+            scheme.is_some_and(|scheme| scheme.require_signature(headers).is_ok())
+        });
         for doubt in &webhook.doubts {
             let what = format!(
                 "a secret of the webhook `{}` {doubt}, so the sender's requests are likely to be refused",
@@ -108,7 +102,6 @@ impl<DB: Backend> Endpoint<DB> {
         Self {
             bodies: BodyBudget::new(webhook.max_bytes),
             storing: Mutex::default(),
-            is_live: OnceCell::new(),
             inbox,
             webhook,
             traffic,
@@ -147,12 +140,22 @@ impl<DB: Backend> Endpoint<DB> {
         let (head, body) = request.into_parts();
         self.check_head(&head)?;
         let mut upload = self.bodies.read(body, self.webhook.max_bytes).await?;
-        let acceptance = self.verify(&head, &upload.bytes).await?;
+        let mut acceptance = self.verify(&head, &upload.bytes).await?;
 
-        // Drop a Stripe event of the unwanted mode, test or live. Answer with a success, so that it is not sent again.
-        if self.is_other_mode(&head, &upload.bytes).await.map_err(unavailable)? {
-            self.traffic.count(Outcome::OtherMode);
-            return Ok(StatusCode::NO_CONTENT.into_response());
+        if let Check::Signed(Sender::Stripe, _) = self.webhook.check {
+            match mode::admit(&upload.bytes, self.webhook.livemode) {
+                Admission::Accept => {}
+                // Answer with a success, so that the event is not sent again.
+                Admission::LeaveOut => {
+                    self.traffic.count(Outcome::OtherMode);
+                    return Ok(StatusCode::NO_CONTENT.into_response());
+                }
+                Admission::DeadLetter(name) => {
+                    for message in &mut acceptance.messages {
+                        message.headers.push((mode::HEADER.to_owned(), name.to_owned()));
+                    }
+                }
+            }
         }
 
         // `upload` keeps its share of the budget until the rows are stored.
@@ -219,28 +222,6 @@ impl<DB: Backend> Endpoint<DB> {
             Ok(Err(Rejection::Malformed(why))) => Err(Refusal::new(Outcome::Malformed, why)),
             Ok(Err(Rejection::Unavailable(why))) => Err(unavailable(why)),
             Err(_) => Err(unavailable("the verification took too long".to_owned())),
-        }
-    }
-
-    /// Returns whether this is a Stripe event of the mode that is not wanted. By default, that is a test event from a sender that
-    /// has sent a live one.
-    async fn is_other_mode(&self, head: &Parts, body: &[u8]) -> Result<bool, String> {
-        let Check::Signed(Sender::Stripe, _) = self.webhook.check else {
-            return Ok(false);
-        };
-        let pool = self.inbox.pool();
-        // A sandbox's endpoint may have the same name in another inbox, or no name and another path.
-        let path = head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
-        let sender = &format!("{} {}", self.inbox.name(), self.webhook.sender_name().unwrap_or(path));
-        match (senders::livemode(body), self.webhook.livemode) {
-            (None, _) => Ok(false),
-            (Some(mode), Some(wanted)) => Ok(mode != wanted),
-            (Some(true), None) => {
-                let record = || bounded(record_as_live(pool, sender));
-                self.is_live.get_or_try_init(record).await?;
-                Ok(false)
-            }
-            (Some(false), None) => Ok(self.is_live.initialized() || bounded(is_live(pool, sender)).await?),
         }
     }
 

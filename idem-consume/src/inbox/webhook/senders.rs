@@ -1,13 +1,11 @@
 //! The signatures, ids and types of the senders that are built in. All three sign with HMAC-SHA256.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use serde_json::value::RawValue;
 use sha2::Sha256;
 
 use crate::inbox::webhook::traffic::{Outcome, Refusal};
@@ -149,12 +147,6 @@ fn standard_message(id: &str, body: &[u8]) -> Verified {
         },
         None => Verified::new(id, UNKNOWN_TYPE),
     }
-}
-
-/// The field `livemode` of an event from Stripe.
-pub(super) fn livemode(body: &[u8]) -> Option<bool> {
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).ok()?;
-    fields.get("livemode")?.get().parse().ok()
 }
 
 fn no_signature() -> Refusal {

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::health::finding::Finding;
+use crate::inbox::webhook::Webhook;
 use crate::log::{Limiter, announce, shown};
 
 pub(crate) const KEY: &str = "webhook-key";
@@ -22,7 +23,7 @@ pub(crate) const KEY: &str = "webhook-key";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     Accepted,
-    /// The request is authentic, but its event has the wrong `livemode`.
+    /// The request is authentic, but it is a test event under `livemode(true)`.
     OtherMode,
     NoSignature,
     WrongSignature,
@@ -77,6 +78,7 @@ pub(crate) struct Traffic {
     pub(crate) inbox: String,
     pub(crate) sender: Option<String>,
     pub(crate) max_bytes: usize,
+    livemode: Option<bool>,
     /// Whether a request has the signature header of this route's sender, if that is built in.
     pub(super) has_signature: Box<dyn Fn(&HeaderMap) -> bool + Send + Sync>,
     /// The sender's name or kind, which stands for the route until its path is known.
@@ -115,17 +117,17 @@ impl Traffic {
     pub(super) fn register<DB: Backend>(
         pool: &Pool<DB>,
         inbox: &str,
-        sender: Option<&str>,
-        kind: &str,
-        max_bytes: usize,
+        webhook: &Webhook,
         has_signature: impl Fn(&HeaderMap) -> bool + Send + Sync + 'static,
     ) -> Arc<Self> {
+        let sender = webhook.sender_name();
         let traffic = Arc::new(Self {
             inbox: inbox.to_owned(),
             sender: sender.map(str::to_owned),
-            max_bytes,
+            max_bytes: webhook.max_bytes,
+            livemode: webhook.livemode,
             has_signature: Box::new(has_signature),
-            label: sender.unwrap_or(kind).to_owned(),
+            label: sender.unwrap_or(webhook.kind()).to_owned(),
             path: OnceLock::new(),
             state: Mutex::default(),
         });
@@ -271,6 +273,8 @@ impl Traffic {
         let mut report = WebhookRoute::default();
         self.route().clone_into(&mut report.route);
         report.inbox.clone_from(&self.inbox);
+        report.sender = self.sender.clone().unwrap_or_default();
+        report.livemode = self.livemode;
         for (outcome, tally) in &self.state.lock().tallies {
             let mut requests = Requests::default();
             outcome.name().clone_into(&mut requests.outcome);

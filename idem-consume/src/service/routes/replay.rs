@@ -13,6 +13,8 @@ use crate::delivery::pace::paced;
 use crate::delivery::store::Finished;
 use crate::delivery::workload::Workload;
 use crate::error::describe;
+#[cfg(feature = "webhooks")]
+use crate::inbox::webhook::mode;
 use crate::message::{Message, origin};
 use crate::service::context::Context;
 use crate::service::handler::{HandlerError, HandlerRun};
@@ -69,6 +71,16 @@ impl<DB: Backend> Routes<DB> {
         // twice.
         if entries.iter().any(|entry| may_be_forgotten(letter, entry.declared)) {
             return Err(permanent(FORGOTTEN.to_owned()));
+        }
+
+        #[cfg(feature = "webhooks")]
+        if self.reader.system == crate::brokers::INBOX
+            && let Err(why) = mode::check(letter)
+        {
+            let is_wanted = mode::is_wanted(message.pool(), &self.name, letter).await;
+            if !is_wanted.map_err(HandlerError::new)? {
+                return Err(permanent(why.to_owned()));
+            }
         }
 
         let mut result = Ok(());

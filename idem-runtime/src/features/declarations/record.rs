@@ -38,9 +38,6 @@ pub(crate) struct ConsumerRecord {
     /// In the outbox's record, the senders whose webhooks each inbox gets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) senders: Vec<InboxSenders>,
-    /// In the outbox's record, the senders that have sent a live event.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) live_senders: BTreeSet<LiveSender>,
     /// In the outbox's record, the workers that have just started, and may not have reported yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) starts: Vec<Start>,
@@ -74,13 +71,6 @@ pub(crate) struct InboxSenders {
     /// Those of the last program that has started with any.
     pub(super) current: BTreeSet<String>,
     pub(super) former: BTreeSet<String>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct LiveSender {
-    pub(crate) namespace: String,
-    pub(super) sender: String,
 }
 
 /// The start of a worker.

@@ -389,9 +389,6 @@ fn give(plan: &AdoptionPlan, stored: &mut Snapshot) -> BTreeSet<(Address, Addres
             record.entries.retain(|entry| entry.namespace == source);
         }
 
-        // A copy of production's data may go on to get nothing but test events.
-        let is_adopted = |namespace: &str| [source, &plan.namespace, ""].contains(&namespace);
-        record.live_senders.retain(|sender| !is_adopted(&sender.namespace));
         for senders in record.senders.iter_mut().filter(|senders| senders.namespace == source) {
             senders.namespace.clone_from(&plan.namespace);
         }
