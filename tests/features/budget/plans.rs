@@ -108,3 +108,38 @@ async fn p23_a_delivery_reads_few_rows_whenever_its_tables_were_analyzed() {
         assert!(read.iter().all(|rows| (1..50).contains(rows)), "{read:?} of {tables}");
     }
 }
+
+#[tokio::test]
+async fn p23_a_delivery_reads_only_the_hash_partitions_of_its_keys() {
+    const PARTITION: &str = "ALTER TABLE processed_messages RENAME TO template; \
+        CREATE TABLE processed_messages (LIKE template INCLUDING ALL) PARTITION BY HASH (message_id); DROP TABLE template; \
+        DO $$ BEGIN FOR n IN 0..31 LOOP EXECUTE format( \
+          'CREATE TABLE part_%1$s PARTITION OF processed_messages FOR VALUES WITH (MODULUS 32, REMAINDER %1$s)', n); \
+        END LOOP; END $$";
+    const SCANS: &str = "SELECT seq_scan + idx_scan FROM pg_stat_user_tables \
+        WHERE relid IN (SELECT relid FROM pg_partition_tree('processed_messages') WHERE isleaf) ORDER BY relid";
+    for plan in ["force_custom_plan", "force_generic_plan"] {
+        let fixture = Fixture::<Postgres>::new().await;
+        let pool = fixture.pool(1).await;
+        idem::effects::set_namespace("budget");
+        idem::Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
+        idem::migrate(&pool).await.unwrap();
+        DeadLetters::new(&pool).migrate().await.unwrap();
+        pool.execute(PARTITION).await.unwrap();
+        Pruner::new(&pool).run_once().await.unwrap();
+        let choose = format!("SET plan_cache_mode = {plan}");
+        pool.execute(AssertSqlSafe(choose)).await.unwrap();
+        deliver(&pool, "first").await;
+
+        let scans = async || -> Vec<i64> {
+            pool.execute("SELECT pg_stat_force_next_flush()").await.unwrap();
+            sqlx::query_scalar(SCANS).fetch_all(&pool).await.unwrap()
+        };
+        let before = scans().await;
+        deliver(&pool, "second").await;
+        let after = scans().await;
+        let read = before.iter().zip(&after).filter(|(before, after)| after > before);
+        // The message's key is in one partition, and its business key in another.
+        assert_eq!(read.count(), 2, "{plan}: {before:?} {after:?}");
+    }
+}

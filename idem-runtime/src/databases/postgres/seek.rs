@@ -12,10 +12,10 @@ const SERIES: &str = "pg_catalog.generate_series(1, (SELECT 1))";
 /// Returns a subquery for the row that meets `condition`, and has this value in `column`. The condition has to fix the key's
 /// earlier columns. The subquery is named like its table.
 pub(super) fn row(table: &str, condition: &str, column: &str, value: &str) -> String {
-    // With `=`, the planner would know that there is nothing to sort.
+    // With `=`, the planner would know that there is nothing to sort. A range selects no hash partition, but `= ANY` does.
     format!(
         "(SELECT {table}.* FROM {table}, {SERIES} WHERE {condition} AND {column} BETWEEN {value} AND {value} \
-         ORDER BY {column} LIMIT 1) AS {table}"
+         AND {column} = ANY (ARRAY[{value}]) ORDER BY {column} LIMIT 1) AS {table}"
     )
 }
 
