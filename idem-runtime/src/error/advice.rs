@@ -21,8 +21,12 @@ const POOL: &str = "if this is the handler's own pool, the handler waited for a 
 pub(crate) const UNORDERED: &str = "but if the `fingerprint` has a `HashSet` or another set without a fixed order, true \
     redeliveries fail like this too: use a `BTreeSet`, or sort it";
 
+pub(crate) const LASTING_WRITE: &str = "the message was not retried, because the rollback could not undo a write to a MEMORY, \
+    MyISAM or Aria table, which may be a temporary one; give that table the engine InnoDB, or return `Marked::transient` if the \
+    write is safe to repeat";
+
 /// The advice that a dead letter can have.
-pub(crate) const ALL: [&str; 3] = [NO_CAUSE, LEVEL, UNORDERED];
+pub(crate) const ALL: [&str; 4] = [NO_CAUSE, LEVEL, UNORDERED, LASTING_WRITE];
 
 /// How sqlx's errors of the database and of the connection begin, in `Display` and in `Debug`.
 const SQLX_TEXTS: [&str; 7] = [

@@ -8,6 +8,7 @@ use crate::backend::Backend;
 use crate::backend::compiled::entry;
 use crate::backend::letters::mark_went_on;
 use crate::error::Error;
+use crate::error::advice::LASTING_WRITE;
 use crate::error::letter::LetterError;
 use crate::protocol::autonomous;
 use crate::protocol::decide::Decision;
@@ -117,6 +118,7 @@ impl Received {
     pub fn text_of_letter(&self, error: &str, reason: Reason) -> String {
         match reason {
             Reason::Exhausted | Reason::TooOld => self.with_held_up(error),
+            _ if self.advice() == Some(LASTING_WRITE) => format!("{error}; {LASTING_WRITE}"),
             _ => error.to_owned(),
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use sqlx::error::DatabaseError;
 
 use crate::error::Error;
+use crate::error::advice::LASTING_WRITE;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
 use crate::error::io::is_unreachable;
@@ -126,7 +127,9 @@ impl Failure {
     /// Applies [`Policy::retry_unmarked_errors`]. Call this only if the failure is going to be counted.
     pub(crate) fn retry_if_unmarked(&mut self, received: &Received) {
         let mut trail = received.trail();
-        if self.may_use_attempts && !trail.has_lasting_write {
+        if self.may_use_attempts && trail.has_lasting_write {
+            trail.advice = Some(LASTING_WRITE);
+        } else if self.may_use_attempts {
             trail.has_unmarked_error = true;
             self.reason = Reason::Failed;
             self.symptom = Symptom::Unmarked;

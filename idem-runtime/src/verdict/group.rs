@@ -135,7 +135,7 @@ pub(crate) fn id(error: &str) -> String {
 fn without_advice(error: &str) -> &str {
     let error = error.split_once(HOLDS_UP).map_or(error, |(own, _)| own);
     let without = |advice| error.strip_suffix(advice)?.strip_suffix("; ");
-    advice::ALL.into_iter().find_map(without).unwrap_or(error)
+    advice::ALL.into_iter().find_map(without).map_or(error, without_advice)
 }
 
 /// Hashes an error's pattern into its group's id. The id is stored, so this uses FNV-1a and not the standard hasher,

@@ -119,3 +119,23 @@ async fn p2_an_unmarked_error_is_not_retried_if_the_rollback_has_left_a_write() 
     }
     assert_eq!(world.script.count("book undone"), 5);
 }
+
+#[super::only_on(mysql)]
+#[tokio::test]
+async fn p15_the_dead_letter_says_that_a_write_to_a_memory_table_has_prevented_its_retries() {
+    let world = World::new().await;
+    let procedure = "CREATE PROCEDURE summed() BEGIN \
+        CREATE TEMPORARY TABLE IF NOT EXISTS sums (id integer) ENGINE = MEMORY; \
+        INSERT INTO sums VALUES (1); SIGNAL SQLSTATE '45000'; END";
+    world.execute(procedure).await;
+    world.script.fail("book", Fault::Needs("CALL summed()"));
+    let running = Running::start(world.short_form().on("book", book));
+    world.send("book", ["a"]).await;
+    until("the dead letter", async || world.letters().await.len() == 1).await;
+    running.stop().await;
+
+    let letter = &world.letters().await[0];
+    for words in ["not retried", "MEMORY", "temporary", "InnoDB", "`Marked::transient`"] {
+        assert!(letter.contains(words), "{letter}");
+    }
+}
