@@ -240,7 +240,7 @@ impl Webhook {
 
     /// Handles messages with the same string or integer at this JSON pointer, such as `/data/object/customer`, one after
     /// the other. A message without one has no order. Fails unless this is a pointer. If none of a process's
-    /// first 20 messages has a key, that needs attention in `idem status` until one has.
+    /// first 20 messages has a key or a `null` there, that needs attention in `idem status` until one has.
     ///
     /// The order is that of **arrival**, which for most senders is not the order in which things have happened.
     pub fn key(mut self, pointer: &'static str) -> Result<Self, Error> {

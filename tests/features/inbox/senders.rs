@@ -126,6 +126,23 @@ async fn p18_a_key_that_none_of_the_first_twenty_webhooks_has_needs_attention_un
 }
 
 #[tokio::test]
+async fn p17_a_key_that_is_there_without_a_value_is_not_taken_for_a_wrong_pointer() {
+    for (customer, is_wrong) in [("null", false), (r#""""#, false), (r#"{"id": "ann"}"#, true)] {
+        let world = World::new().await;
+        let route = app(&world, stripe().key("/customer").unwrap());
+        let running = world.start();
+        for number in 0..25 {
+            let body = format!(r#"{{"id": "{number}", "type": "book", "customer": {customer}}}"#);
+            assert_eq!(status(&route, from_stripe("/", SECRET, &body)).await, 204);
+        }
+        world.until_applied("book", 25).await;
+        let findings = running.monitor.health().findings.concat();
+        assert_eq!(findings.contains("webhook-key"), is_wrong, "{customer}: {findings}");
+        world.finish([running]).await;
+    }
+}
+
+#[tokio::test]
 async fn p18_a_job_that_the_harness_sends_is_not_ignored_like_a_webhook() {
     let world = World::new().await;
     let pool = world.pool.clone();

@@ -4,7 +4,7 @@ use axum::body::Bytes;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use idem::Event;
-use idem::internal::NewRow;
+use idem::internal::{NewRow, decode};
 use idem::message::InvalidEvent;
 use sha2::{Digest as _, Sha256};
 
@@ -79,6 +79,15 @@ pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: Reque
     let id = scoped_id(sender, message.tenant.as_deref(), &message.id);
     let row = NewRow::message(inbox, &id, event).map_err(|error| error.to_string())?;
     Ok(row.with_payload(payload.bytes))
+}
+
+/// Whether the row has a key, or the field for one, which may be `null`. A pointer to an object or an array stops short of the key.
+pub(super) fn has_field(row: &NewRow, pointer: &str) -> bool {
+    if row.lane().is_some() {
+        return true;
+    }
+    let field = decode::field(row.payload(), &[], pointer);
+    matches!(field, Ok(Some(field)) if !field.is_object() && !field.is_array())
 }
 
 /// Returns the id as `SENDER:ID` or `SENDER/TENANT:ID`, or a hash of that if it is too long. Claims are stored under

@@ -174,7 +174,7 @@ impl<DB: Backend> Endpoint<DB> {
             };
             let row = row.map_err(|why| Refusal::new(Outcome::Malformed, locate(why)))?;
             if let Some(pointer) = self.webhook.key {
-                self.traffic.note_key(pointer, row.lane().is_some());
+                self.traffic.note_key(pointer, message::has_field(&row, pointer));
             }
             rows.push(row);
         }

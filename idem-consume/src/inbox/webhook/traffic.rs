@@ -249,7 +249,7 @@ impl Traffic {
         ));
     }
 
-    /// Returns that warning for as long as no message has had a key.
+    /// Returns that warning for as long as no message has had that field.
     pub(crate) fn missing_key(&self) -> Option<Finding> {
         let state = self.state.lock();
         let finding = state.findings.iter().find(|finding| finding.check == KEY);

@@ -201,6 +201,12 @@ impl NewRow {
         Self { payload, ..self }
     }
 
+    /// The payload.
+    #[must_use]
+    pub fn payload(&self) -> &[u8] {
+        &self.payload
+    }
+
     /// The [lane] in which the row keeps its place, if any.
     #[must_use]
     pub fn lane(&self) -> Option<i64> {
