@@ -196,6 +196,8 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
 
     /// Sends a message with this id to the service's own inbox, or to its only consumer. The event's name is the
     /// message's type, which for a webhook begins with the sender's name, as in `stripe:invoice.paid`.
+    ///
+    /// If the service has no broker, any other message is a job, which `ignore("#")` does not drop.
     pub async fn send(&mut self, id: &str, event: Event) {
         let consumer = match (&self.own_inbox, &self.consumers[..]) {
             (Some(name), _) | (None, [(name, _)]) => name.clone(),
@@ -212,7 +214,12 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
                 require("take the message", Publisher::publish(broker, &message).await);
             }
             Some((_, None)) => {
-                let message = require("take the message", NewRow::by_hand(consumer, id, event));
+                let message = if self.workload.brokers.is_empty() {
+                    NewRow::by_hand(consumer, id, event)
+                } else {
+                    NewRow::message(consumer, id, event)
+                };
+                let message = require("take the message", message);
                 let stored = Queue::new(&self.pool, consumer).put(&[message]).await;
                 require("take the message", stored);
             }

@@ -5,9 +5,9 @@ use axum::http::Request;
 use idem::failures::Filter;
 use idem::replicas::Replicas;
 use idem::{DeadLetters, Event};
-use idem_consume::Service;
 use idem_consume::service::Harness;
 use idem_consume::testing::InMemory;
+use idem_consume::{Id, Inbox, Service};
 use idem_tests::consuming::until;
 
 use super::webhook_edges::{SECRET, app, from_stripe, status, stripe, stripe_event};
@@ -140,6 +140,24 @@ async fn p17_a_key_that_is_there_without_a_value_is_not_taken_for_a_wrong_pointe
         assert_eq!(findings.contains("webhook-key"), is_wrong, "{customer}: {findings}");
         world.finish([running]).await;
     }
+}
+
+#[tokio::test]
+async fn p17_what_the_harness_sends_to_a_service_with_a_broker_may_be_ignored() {
+    let world = World::new().await;
+    let pool = world.pool.clone();
+    let script = world.script.clone();
+    let broker = InMemory::new();
+    let mut app = Harness::new(move || {
+        let service = Service::new(&pool, "tests").state(script.clone());
+        let service = service.broker(broker.clone(), Id::Event);
+        service.on("book", book).ignore("#").waive("shared-consumer")
+    })
+    .await;
+    app.send("1", Event::new("users.created", &())).await;
+    app.send("2", Event::new("book", &())).await;
+    app.settle().await;
+    assert_eq!(world.applied("").await, ["book 2"]);
 }
 
 #[tokio::test]
