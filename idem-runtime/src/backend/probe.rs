@@ -6,6 +6,9 @@ use std::time::Duration;
 use crate::backend::script::Script;
 use crate::backend::transactions::Transactions;
 
+/// How long a [prepared](Script::may_prepare) statement of the library's own may wait for a table.
+pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(10);
+
 /// How a database identifies its transactions and its server. The defaults suit one that runs inside this process.
 pub trait Probe: Transactions {
     /// Queries whose first row has the session's id, and whose last row has a counter as text in its second column. Each
@@ -14,6 +17,10 @@ pub trait Probe: Transactions {
 
     /// How much one reading raises that counter, on a server that also raises it for work of its own.
     const COUNTER_STEP: Option<i64> = None;
+
+    /// Cancels this user's statements that can set no lock timeout, and have waited [`LOCK_WAIT`] for a table. `None` if the
+    /// database has no such statements.
+    const CANCEL_LOCK_WAITS: Option<&str> = None;
 
     /// Returns a query that counts this user's sessions whose current statement has run for at least this long, and
     /// which may be writing or waiting to write. `None` for a database without sessions.

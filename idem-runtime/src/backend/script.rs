@@ -16,6 +16,8 @@ pub(crate) enum Mode {
     /// Like `Own`, for a statement without values, in as few bytes as possible. The [idle loops'
     /// poll](crate::features::background::poll) sends it all the time.
     Poll,
+    /// Like `Read`, for a poll that writes nothing. It spares the bytes of a lock timeout.
+    ReadingPoll,
 }
 
 /// A statement and its transaction.

@@ -14,6 +14,7 @@ use crate::error::letter::LetterError;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer_with;
 use crate::protocol::steps::{Nesting, Steps};
+use crate::protocol::unanswered;
 use crate::util::codes;
 use crate::util::erased::erased;
 use crate::util::sqlx_internals::nesting;
@@ -65,11 +66,12 @@ async fn outside_transaction<DB: Backend>(
         }
     }
     let _watch = guard.watch_statement();
+    let pool = guard.pool().filter(|_| script.may_prepare).cloned();
     // The result is nested, so that the guard can tell two kinds of failure apart. After the outer `Err`, the
     // connection's state is unknown, and the guard closes it. After the inner `Err`, the server has only refused a
     // statement, and the connection can be used again.
     let result = guard.run(|conn| async move {
-        match DB::send(conn, script).await {
+        match unanswered::limit_lock_waits(pool, DB::send(conn, script)).await {
             Err(error @ sqlx::Error::Database(_)) => {
                 // The error has kept the script's own COMMIT from running, so roll back the transaction that it began.
                 if DB::SYNTAX.opens_transaction && DB::run(conn, DB::END_EMPTY).await.is_err() {

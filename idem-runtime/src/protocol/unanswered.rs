@@ -11,18 +11,22 @@
 //!
 //! A pooler whose sessions are all stuck lets the question wait, but so does one whose sessions are on a server that is gone. Only
 //! closing a connection helps in the second case, so one is closed whenever a question has timed out.
+//!
+//! A statement that is prepared outside a transaction cannot limit its wait for a table. Ending that wait is safe, so the
+//! server is asked to, on a second connection.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::select;
+use futures_util::future::{BoxFuture, select};
 use parking_lot::Mutex;
 use sqlx::pool::PoolConnection;
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
+use crate::backend::probe::LOCK_WAIT;
 use crate::protocol::checkout::SILENCE;
 use crate::util::erased::erased;
 use crate::util::sqlx_internals::{sleep, spawn, timeout};
@@ -45,6 +49,8 @@ struct Abandoned {
     closed: Mutex<Vec<Instant>>,
     /// When the server was last asked about them, if that has freed no connection. The lock lets one task ask at a time.
     asked: futures_util::lock::Mutex<Option<Instant>>,
+    /// Held by the task that cancels waits for tables.
+    cancelling: futures_util::lock::Mutex<()>,
 }
 
 enum Stuck {
@@ -79,6 +85,34 @@ pub(crate) fn close<DB: Backend>(
     })));
 }
 
+/// Waits for the answer to a script, and has the server end its waits for tables. `pool` is `None` if the script limits them itself.
+pub(crate) async fn limit_lock_waits<DB: Backend, T>(pool: Option<Pool<DB>>, mut answer: BoxFuture<'_, T>) -> T {
+    let Some(pool) = pool else { return answer.await };
+    let mut wait = LOCK_WAIT;
+    loop {
+        match timeout(wait, &mut answer).await {
+            Ok(answer) => return answer,
+            Err(_) => drop(spawn(erased(cancel_lock_waits(pool.clone())))),
+        }
+        wait = INTERVAL;
+    }
+}
+
+/// Cancels the long waits of all of this user's processes, at most once in an [`INTERVAL`]. After a failure, the next call tries again.
+async fn cancel_lock_waits<DB: Backend>(pool: Pool<DB>) {
+    let abandoned: Arc<Abandoned> = PoolState::for_pool(&pool).shared(Abandoned::default);
+    let (Some(cancel), Some(_turn)) = (DB::CANCEL_LOCK_WAITS, abandoned.cancelling.try_lock()) else {
+        return;
+    };
+    let cancelled = async {
+        let mut conn = DB::Connection::connect_with(&pool.connect_options()).await?;
+        DB::query(&mut conn, cancel).await?;
+        conn.close().await
+    };
+    timeout(MOST_PATIENCE, erased(cancelled)).await.ok();
+    sleep(INTERVAL).await;
+}
+
 impl Abandoned {
     /// Counts one more connection, unless that would be too many.
     fn try_add<DB: Backend>(&self, pool: &Pool<DB>) -> bool {
@@ -98,6 +132,8 @@ impl Abandoned {
             if let Some(asked) = *asked {
                 sleep(INTERVAL.saturating_sub(asked.elapsed())).await;
             }
+
+            drop(spawn(erased(cancel_lock_waits(pool.clone()))));
 
             // The statement of each abandoned connection began before the last of them was closed.
             let age = self.closed.lock().last().map_or_default(Instant::elapsed);

@@ -119,3 +119,38 @@ async fn p22_a_handler_that_holds_the_only_writer_for_long_is_named() {
     world.script.fix();
     world.finish([running]).await;
 }
+
+#[super::only_on(postgres)]
+#[tokio::test]
+async fn p23_the_server_ends_the_wait_for_a_locked_table_of_finished_messages() {
+    let world = World::new().await;
+    let service = world.short_form().keep_finished(Duration::from_hours(1));
+    let running = Running::start(service.on("mail", mail));
+    world.send("mail", ["before"]).await;
+    world.until_waiting(&[]).await;
+    let observer = world.fixture.pool(2).await;
+    let mut lock = observer.begin().await.unwrap();
+    sqlx::raw_sql("LOCK idem_finished").execute(&mut *lock).await.unwrap();
+
+    world.send("mail", ["locked"]).await;
+    let waits = async || -> Vec<String> {
+        let select = "SELECT concat(pid, ' ', virtualtransaction) FROM pg_locks \
+            WHERE relation = 'idem_finished'::regclass AND NOT granted";
+        sqlx::query_scalar(select).fetch_all(&observer).await.unwrap()
+    };
+    let mut first = None;
+    until("the wait", async || {
+        first = waits().await.pop();
+        first.is_some()
+    })
+    .await;
+    let first = first.unwrap();
+    until("its end", async || !waits().await.contains(&first)).await;
+
+    lock.commit().await.unwrap();
+    world.finish([running]).await;
+    assert_eq!(world.applied("").await, ["mail before", "mail locked"]);
+    let kept = sqlx::query_scalar("SELECT count(*) FROM idem_finished WHERE outcome = ''");
+    let kept: i64 = kept.fetch_one(&observer).await.unwrap();
+    assert_eq!(kept, 2);
+}

@@ -61,7 +61,7 @@ pub(super) async fn send(conn: &mut MySqlConnection, mut script: Script) -> sqlx
 fn spell(Step { mode, statement }: Step) -> Statement {
     match mode {
         Mode::Current => statement,
-        Mode::Read => statement.wrap(|text| format!("{READ}; {text}; {COMMIT}")),
+        Mode::Read | Mode::ReadingPoll => statement.wrap(|text| format!("{READ}; {text}; {COMMIT}")),
         Mode::Own | Mode::Poll => statement.wrap(|text| format!("{BEGIN}; {text}; {COMMIT}")),
     }
 }

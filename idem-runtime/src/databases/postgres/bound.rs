@@ -1,18 +1,21 @@
 //! Runs a single [statement](crate::backend::statement) with its values as its own parameters.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::TryStreamExt as _;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Either, Executor as _, PgConnection, PgPool};
 
 use crate::backend::pool::PoolState;
+use crate::backend::probe::LOCK_WAIT;
 use crate::backend::query::QueryResult;
 #[cfg(feature = "outbox")]
 use crate::backend::statement::{Columns, Values};
 use crate::backend::statement::{Statement, Value, replace_references, unsupported};
 use crate::databases::postgres::kept_session::KeptSession;
 use crate::databases::postgres::query::{BRIEF, BoundQuery, keeps_statements, run};
+use crate::util::codes::{ErrorClass, classify};
 
 /// The condition under which a write may commit by itself. It bounds the write's waits for rows, and is false under another
 /// isolation level than READ COMMITTED, or if the client may have stopped waiting for the table's lock.
@@ -66,16 +69,14 @@ fn is_checked_for_poolers(pool: &PgPool) -> bool {
 
 /// Runs and commits a write that has a [guard](Value::Guard).
 ///
-/// If it can, it lets the write commit by itself, in one round trip, so that a frozen process holds no lock. The server
-/// takes the table's lock before [`MAY_COMMIT`] can bound that wait, so the write keeps its connection for as long as the table is
-/// locked. If its caller gives up, [`unanswered`](crate::protocol::unanswered) bounds the sessions that are left behind.
+/// If it can, it lets the write commit by itself, in one round trip, so that a frozen process holds no lock.
 pub(super) async fn write(conn: &mut PgConnection, statement: Statement, may_prepare: bool) -> sqlx::Result<()> {
     if may_prepare {
         let text = format!(
             "WITH guard AS (SELECT {MAY_COMMIT} AS passes), change AS ({}) SELECT FROM guard WHERE passes",
             spell(&statement, "(SELECT passes FROM guard)")
         );
-        if !fetch(conn, bind(text, &statement.values)?).await?.rows.is_empty() {
+        if !alone(conn, text, &statement.values).await?.rows.is_empty() {
             return Ok(());
         }
     }
@@ -84,6 +85,29 @@ pub(super) async fn write(conn: &mut PgConnection, statement: Statement, may_pre
     execute(conn, statement).await?;
     run(conn, "COMMIT".to_owned()).await?;
     Ok(())
+}
+
+/// Prepares and runs a query outside a transaction.
+pub(super) async fn read_alone(conn: &mut PgConnection, query: &Statement) -> sqlx::Result<QueryResult> {
+    alone(conn, spell(query, "true"), &query.values).await
+}
+
+/// Prepares and runs a statement outside a transaction.
+///
+/// The server locks its tables before it could set a lock timeout, and a transaction would take two more round trips. So the
+/// statement has a comment by which [`unanswered`](crate::protocol::unanswered) cancels a long wait for a table.
+async fn alone(conn: &mut PgConnection, text: String, values: &[Value]) -> sqlx::Result<QueryResult> {
+    let started = Instant::now();
+    match fetch(conn, bind(format!("/* idem: waits 10s */ {text}"), values)?).await {
+        Err(error) if classify(&error) == ErrorClass::StatementTimeout && started.elapsed() >= LOCK_WAIT => {}
+        result => return result,
+    }
+
+    // A cancellation does not say why. Try once more, so that callers get a lock timeout, which they know how to retry.
+    run(conn, format!("BEGIN; {BRIEF}; SET LOCAL lock_timeout = 100")).await?;
+    let result = fetch(conn, bind(text, values)?.persistent(false)).await?;
+    run(conn, "COMMIT".to_owned()).await?;
+    Ok(result)
 }
 
 /// Returns an INSERT of these rows. It has one text for a single row, and one with an array for each column.

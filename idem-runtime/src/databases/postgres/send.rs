@@ -45,11 +45,19 @@ impl Sender<'_> {
             let is_prepared = statement.is_fixed && script.may_prepare;
             let is_bound = is_prepared || statement.is_insert;
             match mode {
-                Mode::Current | Mode::Read if is_bound => {
+                Mode::Current if is_bound => {
                     self.flush().await?;
                     self.result.append(bound::execute(self.conn, statement).await?);
                 }
-                Mode::Current | Mode::Read => {
+                Mode::Read if is_prepared => {
+                    self.flush().await?;
+                    self.result.append(bound::read_alone(self.conn, &statement).await?);
+                }
+                Mode::Current | Mode::Read | Mode::ReadingPoll => {
+                    // The statements of a packet share a transaction, so the lock timeout lasts until its end.
+                    if mode == Mode::Read {
+                        self.push(BOUND);
+                    }
                     let text = stage(self.conn, &statement).await?;
                     self.push(&text);
                 }

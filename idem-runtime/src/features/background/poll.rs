@@ -193,7 +193,11 @@ async fn evaluate<DB: Backend>(pool: &Pool<DB>, due: &[Waiter]) -> Option<Vec<bo
         }
         columns.push(format!("CASE WHEN {} THEN 1 END AS q", question.condition));
     }
-    let mode = if writes.is_empty() { Mode::Read } else { Mode::Poll };
+    let mode = if writes.is_empty() {
+        Mode::ReadingPoll
+    } else {
+        Mode::Poll
+    };
     let statements = format!("{}{writes}SELECT {}", DB::SYNTAX.before_poll, columns.join(", "));
     let query = async {
         let mut guard = ConnectionGuard::acquire(pool).await?;

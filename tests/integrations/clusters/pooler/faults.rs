@@ -40,16 +40,49 @@ async fn p5_a_cancelled_delivery_leaves_no_transaction_or_setting_in_the_pooled_
     setup.assert_clean().await;
 }
 
-const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE relation = 'idem_inbox'::regclass AND NOT granted";
+const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+
+#[tokio::test]
+async fn p9_the_server_ends_a_wait_for_a_locked_table_behind_the_pooler() {
+    let setup = Setup::start().await;
+    Queue::new(&setup.direct, "billing").migrate().await.unwrap();
+    let mut locker = setup.direct.acquire().await.unwrap().detach();
+    let lock = sqlx::raw_sql("BEGIN; LOCK idem_inbox");
+    lock.execute(&mut locker).await.unwrap();
+
+    let clients = setup.clients(2).await;
+    Queue::trust_pool(&clients);
+    let queue = Queue::new(&clients, "billing").without_notifications();
+    let rows = [NewRow::message("billing", "m", Event::new("paid", &1)).unwrap()];
+    let put = tokio::spawn(async move { queue.put(&rows).await });
+    until("the wait's end", async || put.is_finished()).await;
+    let error = put.await.unwrap().unwrap_err();
+    assert!(format!("{error:?}").contains("55P03"), "{error:?}");
+    let waiting = sqlx::query_scalar::<_, i64>(WAITING).fetch_one(&setup.direct);
+    assert_eq!(waiting.await.unwrap(), 0);
+
+    sqlx::raw_sql("COMMIT").execute(&mut locker).await.unwrap();
+    setup.assert_clean().await;
+}
+
+/// Makes each insert into the inbox wait in a way that nothing ends, as a COMMIT does for a standby. That lasts until the returned
+/// connection is closed.
+async fn stall_inserts(setup: &Setup) -> PgConnection {
+    const STALL: &str = "SELECT pg_advisory_lock(1); \
+        CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0 \
+          AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NEW; END'; \
+        CREATE TRIGGER stall BEFORE INSERT ON idem_inbox FOR EACH ROW EXECUTE FUNCTION stall()";
+    Queue::new(&setup.direct, "billing").migrate().await.unwrap();
+    let mut locker = setup.direct.acquire().await.unwrap().detach();
+    sqlx::raw_sql(STALL).execute(&mut locker).await.unwrap();
+    locker
+}
 
 /// The pooler replaces the session of each client that leaves, and has none left for asking how many are stuck.
 #[tokio::test]
 async fn p16_behind_a_full_pooler_a_pool_abandons_its_stuck_connections_only_one_by_one() {
     let setup = Setup::with_sessions(2).await;
-    Queue::new(&setup.direct, "billing").migrate().await.unwrap();
-    let mut locker = setup.direct.acquire().await.unwrap().detach();
-    let lock = sqlx::raw_sql("BEGIN; LOCK idem_inbox");
-    lock.execute(&mut locker).await.unwrap();
+    let _locker = stall_inserts(&setup).await;
 
     let clients = setup.clients(2).await;
     Queue::trust_pool(&clients);
@@ -76,10 +109,7 @@ async fn p16_behind_a_full_pooler_a_pool_abandons_its_stuck_connections_only_one
 async fn p16_behind_a_full_pooler_a_pool_keeps_closing_connections_however_long_the_stall_has_lasted() {
     const CONNECTIONS: u32 = 8;
     let setup = Setup::with_sessions(CONNECTIONS).await;
-    Queue::new(&setup.direct, "billing").migrate().await.unwrap();
-    let mut locker = setup.direct.acquire().await.unwrap().detach();
-    let lock = sqlx::raw_sql("BEGIN; LOCK idem_inbox");
-    lock.execute(&mut locker).await.unwrap();
+    let _locker = stall_inserts(&setup).await;
 
     let clients = setup.clients(CONNECTIONS).await;
     Queue::trust_pool(&clients);
