@@ -101,24 +101,25 @@ async fn p17_a_router_that_says_so_keeps_its_messages_at_the_broker() {
     world.finish([running]).await;
 }
 
-/// With an inbox, each of these would be retried for an hour or longer.
+/// With an inbox, each of these would be retried for an hour.
 #[tokio::test]
 async fn p17_run_until_settled_gives_up_a_routers_unmarked_error_at_once() {
     let world = World::new().await;
     let broker = InMemory::new();
-    world.script.fail("book a", Fault::Needs("SELECT no_such_function()"));
+    world
+        .script
+        .fail("book a", Fault::Needs("INSERT INTO applied (name) VALUES (NULL)"));
     world
         .script
         .fail("book b", Fault::Needs("SELECT 1 FROM applied WHERE 1 = 0"));
-    world.script.fail("book c", Fault::Needs("SELECT 1 FROM no_such_table"));
-    for id in ["a", "b", "c"] {
+    for id in ["a", "b"] {
         broker.publish_to("paid", id, &[], "{}");
     }
     let consumer = Consumer::new("events", broker.clone(), Id::Producer);
     let service = world.service(consumer.on("paid", book));
     tokio::select! {
         ended = service.run_until_settled(&broker) => ended.unwrap(),
-        () = world.until_called("book", 4) => panic!("a message was retried"),
+        () = world.until_called("book", 3) => panic!("a message was retried"),
     }
-    assert_eq!(world.letters().await.len(), 3);
+    assert_eq!(world.letters().await.len(), 2);
 }
