@@ -31,7 +31,7 @@ async fn prepared_pool(fixture: &Fixture<Postgres>, connections: u32) -> PgPool 
     let options = fixture.options(connections);
     let options = options.after_connect(|conn, _| Box::pin(sqlx::query("SELECT 1").execute(conn).map_ok(drop)));
     let pool = options.connect(&fixture.url).await.unwrap();
-    idem::effects::set_namespace("tests");
+    idem::effects::set_namespace("test");
     idem::Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
     idem::migrate(&pool).await.unwrap();
     idem::DeadLetters::new(&pool).migrate().await.unwrap();

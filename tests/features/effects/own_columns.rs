@@ -22,7 +22,7 @@ async fn charge(
 async fn p17_an_unprepared_effect_works_if_the_claims_fingerprint_is_a_text() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(2).await;
-    idem::effects::set_namespace("tests");
+    idem::effects::set_namespace("test");
     idem::Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
     idem::migrate(&pool).await.unwrap();
     idem::DeadLetters::new(&pool).migrate().await.unwrap();
