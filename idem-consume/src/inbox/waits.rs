@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idem::inbox::{Queue, State};
-use idem::internal::{HandlerOrder, NewRow};
+use idem::internal::{HandlerOrder, NewRow, recorded_consumers};
 use idem::{Backend, Policy};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -313,25 +313,12 @@ impl<DB: Backend> Waits<DB> {
         self.status.warn(Some(Finding::warning("inbox", what, remedy)));
     }
 
-    /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too. Warns of
-    /// rows for a handler that no known version of the service has.
+    /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too.
     async fn count(&self) -> Result<(), idem::Error> {
         let all = self.queue.handlers_with_copies().await?.into_iter();
         let (own, foreign): (Vec<_>, Vec<_>) = all.partition(|name| self.handlers.contains(&&**name));
         let copies = self.queue.count_copies(&own).await?;
-        let consumer = &self.status.consumer;
-        let view = self.peers.view();
-        for handler in &foreign {
-            if view.others.iter().any(|version| version.has(handler)) {
-                continue;
-            }
-            let what = format!(
-                "messages of `{consumer}` wait in the inbox for the handler `{handler}`, which this process does not \
-                 have"
-            );
-            let remedy = "deploy a version that has the handler, or drop the messages with `idem inbox drop`";
-            self.status.warn(Some(Finding::warning("inbox", what, remedy)));
-        }
+        self.warn_of_orphans(foreign).await?;
 
         // If the inbox is below its limit again, stop reporting it as full.
         let mut state = self.state.lock();
@@ -347,6 +334,34 @@ impl<DB: Backend> Waits<DB> {
         drop(state);
 
         self.end_idle_outages(|handler| own.iter().any(|name| name == handler));
+        Ok(())
+    }
+
+    /// Warns of each of these handlers with waiting rows, unless it belongs to another version, or to another service
+    /// whose consumer has the same name.
+    async fn warn_of_orphans(&self, mut handlers: Vec<String>) -> Result<(), idem::Error> {
+        let view = self.peers.view();
+        handlers.retain(|handler| !view.others.iter().any(|version| version.has(handler)));
+        if handlers.is_empty() {
+            return Ok(());
+        }
+        let recorded = recorded_consumers(self.queue.pool()).await?;
+        let service = format!("{}/", self.peers.address.service);
+        let is_own = |namespace: &String| service.starts_with(&format!("{namespace}/"));
+        for handler in handlers {
+            if recorded
+                .get(&handler)
+                .is_some_and(|namespaces| !namespaces.iter().any(is_own))
+            {
+                continue;
+            }
+            let what = format!(
+                "messages of `{}` wait in the inbox for the handler `{handler}`, which this process does not have",
+                self.status.consumer
+            );
+            let remedy = "deploy a version that has the handler, or drop the messages with `idem inbox drop`";
+            self.status.warn(Some(Finding::warning("inbox", what, remedy)));
+        }
         Ok(())
     }
 

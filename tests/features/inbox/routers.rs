@@ -6,7 +6,7 @@ use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id, Order, Service};
 use idem_tests::consuming::until;
 
-use super::world::{Fault, Running, World, assert_in_order, book};
+use super::world::{Fault, Running, World, assert_in_order, book, end, mail};
 
 #[tokio::test]
 async fn p19_a_routers_failed_message_waits_in_the_inbox_and_is_retried_although_its_error_is_unmarked() {
@@ -122,4 +122,32 @@ async fn p17_run_until_settled_gives_up_a_routers_unmarked_error_at_once() {
         () = world.until_called("book", 3) => panic!("a message was retried"),
     }
     assert_eq!(world.letters().await.len(), 2);
+}
+
+#[tokio::test]
+async fn p18_a_router_does_not_see_the_waiting_messages_of_another_services_router_with_its_name() {
+    let world = World::new().await;
+    let broker = InMemory::new();
+    let consumer = |name| Consumer::new(name, broker.clone(), Id::Producer);
+    world.script.fail("mail", Fault::Later);
+    world.script.fail("end", Fault::Later);
+    broker.publish_to("paid", "a", &[], "{}");
+    let running = Running::start(world.service(consumer("orders").on("paid", mail).on("paid", end)));
+    world.until_waiting(&[("a", Waits::Failed), ("a", Waits::Failed)]).await;
+    running.stop().await;
+
+    // A process has one namespace, so move what this one has recorded for `mail` to another service.
+    let moved = "UPDATE idem_declarations SET record = replace(record, 'tests', 'crm') WHERE consumer = 'mails'";
+    world.execute(moved).await;
+    world.execute("DELETE FROM idem_processes").await;
+
+    // The handlers are checked by name, so the finding for the service's own one comes last.
+    world
+        .execute("UPDATE idem_inbox SET handler = 'own' WHERE handler = 'endings'")
+        .await;
+    let running = Running::start(world.service(consumer("orders").on("refunded", book)));
+    let findings = || running.monitor.health().findings.concat();
+    until("the finding", async || findings().contains("for the handler `own`")).await;
+    assert!(!findings().contains("`mails`"), "{}", findings());
+    running.stop().await;
 }

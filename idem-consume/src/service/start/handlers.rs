@@ -2,7 +2,7 @@
 
 use idem::Backend;
 use idem::doctor::Severity;
-use idem::internal::Program;
+use idem::internal::{Program, recorded_consumers};
 
 use crate::error::Error;
 use crate::service::builder::Settings;
@@ -33,8 +33,9 @@ pub(super) async fn declare<DB: Backend>(
     // Drop the findings for consumers whose handlers are recorded in the database, because `declarations::record`
     // checks those below. Read that list only now, after `examine` has looked for processed messages. A replica that is
     // starting records its handlers before it processes any, so we never see its messages without its handlers.
-    let recorded = program.recorded_consumers(pool).await.map_err(Error::Database)?;
-    findings.retain(|(consumer, _)| !recorded.contains(*consumer));
+    let mut recorded = recorded_consumers(pool).await.map_err(Error::Database)?;
+    recorded.retain(|_, namespaces| namespaces.contains(&settings.namespace));
+    findings.retain(|(consumer, _)| !recorded.contains_key(*consumer));
     Judge::new(settings).judge(
         findings
             .iter()

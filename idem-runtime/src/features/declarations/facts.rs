@@ -44,7 +44,7 @@ pub(super) struct Facts {
     pub(super) with_waiting_work: BTreeSet<String>,
     /// The consumers that have messages waiting in the inbox table.
     pub(super) with_copies: BTreeSet<String>,
-    /// The names of the `Consumer`s that have rows in the inbox.
+    /// The names of this service's `Consumer`s that have rows in the inbox.
     pub(super) with_inbox_rows: BTreeSet<String>,
     /// For each inbox that loses a route, the types of its messages.
     waiting_types: BTreeMap<String, BTreeMap<String, WaitingType>>,
@@ -165,7 +165,7 @@ impl Facts {
 
         // The other tables may be missing. Each entry has a table, its lookups, and the set that gets the names found.
         let is_unsettled = format!("AND applied = {NOT_APPLIED} AND state NOT IN ('rejected', 'declined')");
-        let InboxLookups { copies, rows } = inbox_lookups::<DB>(stored);
+        let InboxLookups { copies, rows } = inbox_lookups::<DB>(program, stored);
         let optional = [
             (
                 &EFFECTS,
@@ -279,36 +279,40 @@ struct Lookup<'n> {
 struct InboxLookups<'n> {
     /// Finds the messages that wait in the inbox for each recorded handler.
     copies: Vec<Lookup<'n>>,
-    /// Finds any row in the queue of each recorded `Consumer`.
+    /// Finds this service's rows in the queue of each recorded `Consumer`. Another service may use the same name.
     rows: Vec<Lookup<'n>>,
 }
 
-/// Builds the queries that find out whether messages wait in the inbox: for each recorded handler (`copies`), and in
-/// each recorded queue at all (`rows`).
-fn inbox_lookups<DB: Backend>(stored: &Snapshot) -> InboxLookups<'_> {
-    let sql = DB::SYNTAX;
+/// Builds the queries that find out whether messages wait in the inbox.
+fn inbox_lookups<'s, DB: Backend>(program: &Program, stored: &'s Snapshot) -> InboxLookups<'s> {
     let mut routes = BTreeSet::new();
+    let mut own_routes = BTreeSet::new();
     for (consumer, record) in &stored.records {
-        let addresses = record.entries.iter().filter_map(|entry| entry.declaration.address());
-        routes.extend(addresses.map(|address| (consumer.as_str(), address.name.as_str())));
+        for entry in &record.entries {
+            let Some(address) = entry.declaration.address() else {
+                continue;
+            };
+            let queue = address.name.as_str();
+            routes.insert((consumer.as_str(), queue));
+            if entry.belongs_to(program) {
+                own_routes.insert((consumer.as_str(), queue));
+                // The rows for all handlers have the empty name.
+                own_routes.extend(address.is_inbox().then_some(("", queue)));
+            }
+        }
     }
     // The ORDER BY forces the planner to use the index. Without it, the planner may scan the table in the hope of
     // finding a match early.
-    let from = |queue: &str, condition: &str| {
-        format!(
-            "idem_inbox WHERE queue = {} {condition} ORDER BY queue, handler, due_at",
-            sql.literal(queue)
-        )
-    };
-    let copies = routes.iter().map(|(consumer, queue)| Lookup {
-        name: consumer,
-        from: from(queue, &format!("AND handler = {}", sql.literal(consumer))),
-    });
-    let queues: BTreeSet<&str> = routes.iter().map(|(_, queue)| *queue).collect();
-    let rows = queues.into_iter().map(|name| Lookup {
+    let lookup = |name, handler, queue| Lookup {
         name,
-        from: from(name, ""),
-    });
+        from: format!(
+            "idem_inbox WHERE queue = {} AND handler = {} ORDER BY queue, handler, due_at",
+            DB::SYNTAX.literal(queue),
+            DB::SYNTAX.literal(handler)
+        ),
+    };
+    let copies = routes.iter().map(|&(handler, queue)| lookup(handler, handler, queue));
+    let rows = own_routes.iter().map(|&(handler, queue)| lookup(queue, handler, queue));
     InboxLookups {
         copies: copies.collect(),
         rows: rows.collect(),

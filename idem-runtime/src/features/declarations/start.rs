@@ -11,7 +11,7 @@
 //! A start also records the routes that have gone (`lost_routes.rs`). A running service checks each ignored message
 //! against them, and against its own routes (`idem-consume`'s `service/route_watch.rs`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use sqlx::Pool;
@@ -144,19 +144,6 @@ impl Program {
         }
     }
 
-    /// Returns the consumers for which this namespace has recorded a route.
-    pub async fn recorded_consumers<DB: Backend>(&self, pool: &Pool<DB>) -> Result<BTreeSet<String>, Error> {
-        let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
-        let mut consumers = BTreeSet::new();
-        for (consumer, record) in stored.unwrap_or_default().records {
-            let mut entries = record.entries.iter();
-            if entries.any(|entry| entry.namespace == self.namespace && entry.declaration.route.is_some()) {
-                consumers.insert(consumer);
-            }
-        }
-        Ok(consumers)
-    }
-
     /// Reads what the decision about the start needs. Returns `None` if the tables cannot be read.
     ///
     /// The records are read first, because a program records its start before it writes any claim.
@@ -264,4 +251,22 @@ pub(crate) fn copy_pauses<DB: Backend>(from: &Address, to: &Address) -> String {
         constants(to).join(", "),
         (sql.or_update)("service, consumer, queue, handler"),
     )
+}
+
+/// Returns the namespaces that have recorded a route, for each consumer that has one.
+///
+/// # Errors
+///
+/// Fails if the database does.
+pub async fn recorded_consumers<DB: Backend>(pool: &Pool<DB>) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+    let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
+    let mut consumers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (consumer, record) in stored.unwrap_or_default().records {
+        for entry in record.entries {
+            if entry.declaration.route.is_some() {
+                consumers.entry(consumer.clone()).or_default().insert(entry.namespace);
+            }
+        }
+    }
+    Ok(consumers)
 }

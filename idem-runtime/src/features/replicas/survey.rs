@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::features::dead_letters::backlog::Backlog;
 use crate::features::inbox::{Group, State};
 use crate::features::replicas::pause::{Address, Pause};
-use crate::features::replicas::report::{IgnoredType, Load, Process};
+use crate::features::replicas::report::{Consumer, IgnoredType, Load, Process};
 use crate::features::replicas::statements::{exist, read, run};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -266,11 +266,14 @@ impl Summary {
         let loads: Vec<&Load> = loads.filter(|load| load.consumer == address.consumer).collect();
         let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
         let is_inbox = address.is_inbox();
+        let has = |consumer: &Consumer, handler: &str| {
+            consumer.name == address.consumer && consumer.handlers.iter().any(|own| own.consumer == handler)
+        };
         let is_own = |group: &&Group| match &group.handler {
-            // These inbox rows are messages that wait for one handler. Count them for this consumer, unless a live
-            // process of another service runs that handler.
+            // These rows wait for one handler, which may be that of another service whose consumer has the same name.
             Some(handler) => {
-                handlers.is_empty() || handlers.contains_key(handler) || all.lacks_process(&group.queue, Some(handler))
+                let has_it = |process: &Process| process.consumers.iter().any(|consumer| has(consumer, handler));
+                processes.iter().copied().any(has_it) || !all.processes.iter().any(has_it)
             }
             // These are ordinary messages of the inbox. Delayed ones are not a backlog yet.
             None => is_inbox && group.state != State::Delayed,
