@@ -81,6 +81,7 @@ async fn a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt(db: D
     db.three_letters().await;
     let mut terminal = db.asked("dead drop --all");
     has(&terminal.screen(), &["never takes effect", "Drop 3 dead letters from"]);
+    has(&terminal.screen(), &["it is skipped", "idem forget"]);
     db.give_up(Delivery::of("billing", "evt-4"), "no account 19").await;
     // Letter 4 was slow to commit, and letter 2 has failed again.
     db.sql("UPDATE idem_dead_letters SET last_at = 1 WHERE id = 4").await;

@@ -134,6 +134,12 @@ impl LetterPlan {
             }
             .to_owned(),
         ];
+        let is_discarded = |letter: &PlannedLetter| letter.state != State::Archived;
+        if !matches!(self.action, LetterAction::Replay(_)) && self.letters.iter().any(is_discarded) {
+            let resends = "If the producer sends a message with the same key again, it is skipped, even with a corrected \
+                payload. To let it run, call `idem forget CONSUMER KEY` afterwards.";
+            sentences.push(resends.to_owned());
+        }
         let skips_version = |letter: &PlannedLetter| letter.version.is_some() && letter.state != State::Archived;
         if !matches!(self.action, LetterAction::Replay(_)) && self.letters.iter().any(skips_version) {
             let gapless = "Under `gapless`, you can only skip the version that is next in line. The dead letters that \
