@@ -324,7 +324,7 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Lets the service start even if the doctor's check with this name, such as `durability`, reports errors. The errors
     /// still appear in the health's [`findings`](super::Health::findings). A change to a handler cannot be waived, only
-    /// [accepted](Self::accept).
+    /// [accepted](Self::accept). A name that no check has causes a warning.
     pub fn waive(mut self, check: impl Into<String>) -> Self {
         self.settings.waived.push(check.into());
         self

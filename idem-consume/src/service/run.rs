@@ -26,9 +26,6 @@ use crate::stop::{StopSignal, with_signal};
 
 const POOL_CLOSED: &str = "the pool was closed while the service was running; stop the service first";
 
-const NO_WAIVER: &str = "`waive(\"wait-in-inbox\")` no longer keeps messages out of the inbox. Remove it, and call `.wait_at_broker()` \
-    on each `Consumer` that has run without one";
-
 impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// Starts the service, and runs it until the process gets SIGTERM or SIGINT.
     ///
@@ -140,9 +137,7 @@ impl<DB: Backend> Service<DB> {
         self = self.connect_own_inbox()?;
         self.apply_quotas()?;
         let mut settings = self.settings;
-        if settings.waived.iter().any(|check| check == "wait-in-inbox") {
-            return Err(Error::Settings(NO_WAIVER.to_owned()));
-        }
+        super::waivers::check(&settings.waived, &settings.monitor)?;
 
         // Set the namespace and the tenant, which go into the keys of effects and the ids of events.
         name_the_store(&settings)?;
