@@ -35,15 +35,6 @@ pub use idem_runtime::{Declare, declarations, declare};
 #[cfg(feature = "outbox")]
 pub use idem_runtime::{Event, Outbox, publish};
 
-// A program that depends on `idem-consume` or `idem-axum` directly has these without this crate's features.
-#[doc(hidden)]
-#[allow(
-    unused_imports,
-    unreachable_pub,
-    reason = "the module is empty without those features"
-)]
-pub use idem_runtime::internal::optional::*;
-
 pub mod prelude;
 
 /// A whole service: routes, extractors, the inbox, health and the test harness. Start with [`Service`](service::Service).
@@ -155,12 +146,10 @@ macro_rules! chapter {
     };
 }
 
-// A program may get these modules' items through a feature of `idem-consume` or `idem-axum`, which only reaches
-// the runtime. So their re-exports do not depend on this crate's features.
 chapter!(arguments);
 chapter! {
     effects,
-    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
+    #[cfg(feature = "effects")]
     pub use idem_runtime::effects::*;
 }
 chapter! {
@@ -169,12 +158,12 @@ chapter! {
 }
 chapter! {
     inbox,
-    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
+    #[cfg(feature = "outbox")]
     pub use idem_runtime::inbox::*;
 }
 chapter! {
     outbox,
-    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
+    #[cfg(feature = "outbox")]
     pub use idem_runtime::outbox::*;
 }
 chapter! {
@@ -187,7 +176,7 @@ chapter! {
 
 #[doc = include_str!("replicas.md")]
 pub mod replicas {
-    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
+    #[cfg(feature = "outbox")]
     pub use idem_runtime::replicas::*;
 }
 

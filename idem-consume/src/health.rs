@@ -11,7 +11,6 @@
 //! The inbox's session and Kafka decide for themselves when a locked row or a blocked partition has lasted too long. They
 //! report it as a fault, which is a stall until they withdraw it.
 
-#[cfg(feature = "service")]
 pub(crate) mod blocking;
 pub(crate) mod finding;
 mod judge;

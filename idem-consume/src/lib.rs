@@ -7,7 +7,6 @@
         feature = "nats",
         feature = "redis",
         feature = "sqs",
-        feature = "service",
         feature = "opentelemetry"
     )),
     allow(dead_code, reason = "each feature uses some of it")
@@ -22,15 +21,11 @@ mod delivery;
 mod error;
 mod gather;
 mod health;
-#[cfg(feature = "service")]
 pub mod inbox;
 mod log;
 mod message;
-#[cfg(feature = "service")]
 mod overlap;
-#[cfg(feature = "service")]
 mod replicas;
-#[cfg(feature = "service")]
 pub mod service;
 mod stop;
 pub mod testing;
@@ -64,9 +59,7 @@ pub use delivery::entrance::Limit;
 pub use error::Error;
 pub use health::finding::Finding;
 pub use health::status::Health;
-#[cfg(feature = "service")]
 pub use inbox::Inbox;
 pub use message::Message;
 pub use message::id::{Arrival, Id, IdFn, Order};
-#[cfg(feature = "service")]
 pub use service::Service;

@@ -10,14 +10,8 @@ use tokio::time::Instant;
 /// variables that become the event's fields under their own names.
 macro_rules! announce {
     ($level:ident, $message:literal $(, $field:ident)*) => {{
-        #[cfg(feature = "tracing")]
-        let is_heard = {
-            tracing::event!(target: "idem", tracing::Level::$level, $($field,)* $message);
-            tracing::event_enabled!(target: "idem", tracing::Level::$level)
-        };
-        #[cfg(not(feature = "tracing"))]
-        let is_heard = false;
-        if !is_heard {
+        tracing::event!(target: "idem", tracing::Level::$level, $($field,)* $message);
+        if !tracing::event_enabled!(target: "idem", tracing::Level::$level) {
             // Format the fields with `{:?}`, which escapes control characters. A field may quote a message, whose
             // sender could otherwise control the terminal.
             $crate::log::to_stderr(&format_args!(concat!($message $(, " ", stringify!($field), "={:?}")*) $(, $field)*));
@@ -35,7 +29,6 @@ pub(crate) fn to_stderr(text: &dyn std::fmt::Display) {
 /// Prepares text that may quote a message for the log: returns its first 1,000 bytes, or `(hidden)` if the program
 /// keeps such data out of its logs.
 pub(crate) fn shown(text: &str) -> &str {
-    #[cfg(feature = "tracing")]
     if !idem::internal::shows_keys() {
         return "(hidden)";
     }
@@ -44,7 +37,6 @@ pub(crate) fn shown(text: &str) -> &str {
 
 /// Prepares one of the loop's own errors for the log. Such errors rarely quote a message, so they are hidden only if
 /// the program hides all data.
-#[cfg(feature = "tracing")]
 pub(crate) fn loop_error(text: &str) -> &str {
     if idem::observe::hides_data() { "(hidden)" } else { text }
 }

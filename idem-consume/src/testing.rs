@@ -122,7 +122,6 @@ impl InMemory {
 }
 
 /// Adds each event to the queue, so that the events of a service come back to it as messages.
-#[cfg(feature = "service")]
 impl idem::outbox::Publisher for InMemory {
     async fn publish(&self, event: &idem::outbox::Outgoing) -> Result<(), idem::outbox::PublishError> {
         let headers: Vec<_> = event.headers().map(|(name, value)| (name, value.as_bytes())).collect();

@@ -62,17 +62,6 @@ pub use operating::retention;
 pub use operating::testing;
 pub use util::observe;
 
-// Define these modules even when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
-#[cfg(not(feature = "outbox"))]
-#[doc(hidden)]
-pub mod inbox {}
-#[cfg(not(feature = "outbox"))]
-#[doc(hidden)]
-pub mod outbox {}
-#[cfg(not(feature = "outbox"))]
-#[doc(hidden)]
-pub mod replicas {}
-
 pub use backend::Backend;
 pub use backend::options::InFlight;
 pub use backend::options::Isolation;

@@ -182,7 +182,6 @@ impl HandlerEntrance {
     }
 
     /// Creates the entrance of a routed handler, in a consumer with this `limit`. `connections` is the service's default limit.
-    #[cfg(any(feature = "service", test))]
     pub(crate) fn routed(workload: &Arc<Workload>, has_queue: bool, limit: &Limit, connections: &Limit) -> Arc<Self> {
         let declared = workload.declared;
         let owner = Owner::Handler(declared.module, declared.name);
@@ -207,7 +206,6 @@ impl HandlerEntrance {
     }
 
     /// Keeps this handler from holding all places beside others.
-    #[cfg(feature = "service")]
     pub(crate) fn mark_as_lagging(&self) {
         self.shares().for_each(Share::mark_as_lagging);
     }

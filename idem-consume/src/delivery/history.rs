@@ -1,11 +1,9 @@
 //! Counts a handler's calls for each minute, with their durations, and keeps its last errors.
-#![cfg_attr(not(feature = "service"), allow(dead_code, reason = "only a service reports them"))]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
 
 const MINUTES_KEPT: u64 = 30;
-#[cfg(feature = "service")]
 const _: () = assert!(MINUTES_KEPT == idem::replicas::Minute::REPORTED);
 
 const ERRORS_KEPT: usize = 3;

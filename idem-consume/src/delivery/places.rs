@@ -187,7 +187,6 @@ impl Share {
         granted.await.ok()
     }
 
-    #[cfg(feature = "service")]
     pub(crate) fn mark_as_lagging(&self) {
         self.places.state.lock().accounts[self.account].is_lagging = true;
     }

@@ -16,7 +16,6 @@ pub(crate) type Route<DB> =
 
 /// Returns the indexes of a message's handlers, in the order of the routes that match it. `first_matches` has, for each
 /// handler, the number of its first such route.
-#[cfg(any(feature = "service", test))]
 pub(crate) fn in_order_of_routes(first_matches: impl Iterator<Item = Option<usize>>) -> Vec<usize> {
     let matching = first_matches
         .enumerate()

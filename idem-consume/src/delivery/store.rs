@@ -54,7 +54,6 @@ pub(crate) trait Store: Send + Sync {
 pub(crate) type Keep = Arc<dyn Fn(Finished<'_>) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// A message that is about to be acknowledged, or a dead letter whose replay has succeeded.
-#[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only a service keeps messages"))]
 pub(crate) struct Finished<'a> {
     pub(crate) message: &'a Received,
     /// The key that orders the message.

@@ -226,7 +226,7 @@ impl<DB: Backend> MessageContext<DB> {
             let span = crate::delivery::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
             crate::delivery::otel::run(span, call, crate::delivery::otel::error_type)
         };
-        #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
+        #[cfg(not(feature = "opentelemetry"))]
         let call = {
             let consumer = &self.status().consumer;
             let attempt = self.count.attempt;

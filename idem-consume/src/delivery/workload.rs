@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-#[cfg(feature = "service")]
 use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::decide::{Pressure, QUICK_CALL};
 use crate::delivery::history::History;
@@ -101,7 +100,6 @@ impl Workload {
     }
 
     /// Whether another call may wait long, for the handler's rate or because long calls fill its own limit.
-    #[cfg(feature = "service")]
     pub(crate) fn is_full(&self) -> bool {
         let is_long = |call: &Call| call.started.elapsed() >= LONG_WAIT;
         let is_at_limit = self.limit.as_ref().is_some_and(|limit| limit.available_permits() == 0);
@@ -111,7 +109,6 @@ impl Workload {
     }
 
     /// Whether calls wait, and start about as often as the handler's own rate allows.
-    #[cfg(feature = "service")]
     pub(crate) fn is_at_rate(&self) -> bool {
         let Some(pace) = &self.pace else { return false };
         let state = self.state.lock();
@@ -143,7 +140,6 @@ impl Workload {
     }
 
     /// The ids of the copies whose calls have taken so long that their messages' next handlers may go.
-    #[cfg(feature = "service")]
     pub(crate) fn long_rows(&self, stall_after: Duration) -> Vec<i64> {
         let state = self.state.lock();
         let long = state.running.iter().filter(|call| call.is_long(stall_after));
@@ -225,13 +221,11 @@ impl Workload {
             .note_failure(message_id, error, SystemTime::now());
     }
 
-    #[cfg(feature = "service")]
     pub(crate) fn read_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
         read(&self.state.lock().history)
     }
 
     /// Returns the running calls, oldest first.
-    #[cfg(feature = "service")]
     pub(crate) fn running(&self) -> VecDeque<Call> {
         self.state.lock().running.clone()
     }

@@ -36,7 +36,6 @@ impl Finding {
     }
 
     /// The form in which a process reports the finding to the database.
-    #[cfg(feature = "service")]
     pub(crate) fn to_report(&self) -> idem::replicas::Warning {
         let mut warning = idem::replicas::Warning::default();
         warning.what.clone_from(&self.what);
@@ -46,7 +45,6 @@ impl Finding {
 
     /// Logs the finding, or writes it to stderr if no subscriber would show it.
     pub(crate) fn announce(&self) {
-        #[cfg(feature = "tracing")]
         if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
             let finding = idem::doctor::one_line(&self.to_string());
             tracing::warn!(target: "idem", %finding, "messages are at risk");

@@ -123,7 +123,7 @@ impl Meters {
 }
 
 /// These methods let the services of several tenants share the gauges of a consumer's name.
-#[cfg(all(feature = "metrics", feature = "service"))]
+#[cfg(feature = "metrics")]
 impl Meters {
     /// Makes this consumer's values count beside those of other tenants.
     pub(crate) fn join(&self, tenant: Option<&idem::Tenant>) {

@@ -96,7 +96,6 @@ impl Progress {
     }
 
     /// Returns how many messages need no place at the moment.
-    #[cfg(feature = "service")]
     pub(crate) fn resting(&self) -> usize {
         let is_resting = |entry: &&Entry| matches!(entry.wait.why, Why::Retry | Why::Settlement);
         self.0.lock().messages.values().filter(is_resting).count()

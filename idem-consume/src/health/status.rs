@@ -263,7 +263,6 @@ impl Status {
         self.notes.lock().backlog = backlog;
     }
 
-    #[cfg(feature = "service")]
     pub(crate) fn backlog(&self) -> Option<u64> {
         self.notes.lock().backlog
     }
@@ -326,7 +325,6 @@ impl Status {
 
     pub(crate) fn report_text(&self, error: String) {
         self.meters.errors.increment();
-        #[cfg(feature = "tracing")]
         tracing::warn!(target: "idem", consumer = self.consumer, error = crate::log::loop_error(&error), "the consumer's loop met an error");
         self.note_error(error);
     }

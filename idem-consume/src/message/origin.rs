@@ -22,11 +22,9 @@ pub(crate) const HANDLER: &str = "idem-origin-handler";
 pub(crate) const ANY_FUNCTION: &str = "-";
 /// Marks a dead letter that did not fail. It was stored for a handler that is paused, or that only another version of
 /// the service has.
-#[cfg(feature = "service")]
 pub(crate) const HANDED_OVER: &str = "idem-origin-handed-over";
 /// Marks a message that was stored for a handler of another version of the service just in case, because this process
 /// cannot tell whether it matches that handler's route. The value describes how that version reads a message's type.
-#[cfg(feature = "service")]
 pub(crate) const OFFERED_TO: &str = "idem-origin-offered-to";
 /// When the message was sent, in seconds since 1970 with nine decimals.
 const TIME: &str = "idem-origin-time";

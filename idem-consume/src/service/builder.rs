@@ -15,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::health::finding::Finding;
 use crate::inbox::Inbox;
-#[cfg(feature = "serve")]
 use crate::service::address::ListenAddress;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
@@ -23,7 +22,6 @@ use crate::service::program::executable;
 use crate::service::quotas::Quotas;
 use crate::service::route_watch::RouteWatch;
 use crate::service::router::{IntoRouter, Router};
-#[cfg(feature = "serve")]
 use crate::service::server::{Listen, Served};
 
 /// Routes messages to handlers, and runs everything that they need: retries, dead letters, the outbox's relay, the pruner,
@@ -125,7 +123,6 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) program: String,
     pub(super) version: Option<String>,
     pub(super) hooks: Vec<Hook>,
-    #[cfg(feature = "serve")]
     pub(super) server: Option<(Listen, axum::Router)>,
     #[cfg(feature = "schedule")]
     pub(super) schedules: Vec<ScheduleSettings>,
@@ -188,7 +185,6 @@ impl<DB: Backend> Service<DB> {
             grace: Duration::from_secs(25),
             replay_every: Duration::from_secs(5),
             hooks: Vec::new(),
-            #[cfg(feature = "serve")]
             server: None,
             #[cfg(feature = "schedule")]
             schedules: Vec::new(),
@@ -435,7 +431,6 @@ impl<DB: Backend, S> Service<DB, S> {
     /// - **At shutdown**, the port closes, and running requests finish while deliveries go on. Then the deliveries finish,
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
-    #[cfg(feature = "serve")]
     pub fn serve<Kind>(mut self, address: impl ListenAddress<Kind>, router: impl Served) -> Self {
         self.settings
             .set_server(Listen::At(address.into_text()), router.router());
@@ -443,7 +438,6 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Like [`serve`](Self::serve), on a listener that you have bound yourself.
-    #[cfg(feature = "serve")]
     pub fn serve_on(mut self, listener: tokio::net::TcpListener, router: impl Served) -> Self {
         self.settings.set_server(Listen::On(listener), router.router());
         self
@@ -483,7 +477,6 @@ impl<DB: Backend> Settings<DB> {
         }
     }
 
-    #[cfg(feature = "serve")]
     fn set_server(&mut self, listen: Listen, router: axum::Router) {
         if self.server.replace((listen, router)).is_some() {
             self.warn_of_replacement(

@@ -81,7 +81,6 @@ pub(super) enum Probe {
     /// Says why the loop is stalled, if it is.
     Stall(Box<dyn Fn() -> Option<Condition> + Send + Sync>),
     /// The loop has no health of its own. Each of its waits has a deadline, so its supervisor sees every failure.
-    #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only the server needs it"))]
     Supervisor,
     /// The loop says why it is stalled, and what its work waits for.
     #[cfg_attr(not(feature = "schedule"), allow(dead_code, reason = "only schedules need it"))]

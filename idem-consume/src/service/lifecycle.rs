@@ -84,7 +84,6 @@ pub(super) enum StopCause {
     /// The program's own future has completed.
     Requested,
     /// The service cannot go on.
-    #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only the server needs it"))]
     Failed,
 }
 

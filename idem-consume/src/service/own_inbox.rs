@@ -241,7 +241,6 @@ impl<DB: Backend, S> Service<DB, S> {
         super::webhooks::mount(&mut self.settings, &inbox)?;
 
         // Let the application's HTTP handlers extract the inbox.
-        #[cfg(feature = "serve")]
         if let Some((_, router)) = &mut self.settings.server {
             *router = std::mem::take(router).layer(axum::Extension(inbox.clone()));
         }
@@ -293,7 +292,6 @@ impl<S, DB: Backend> FromMessage<S> for Inbox<DB> {
 }
 
 /// The [own inbox](Service::inbox) of the service that serves the request. Without one, the response is a 500.
-#[cfg(feature = "serve")]
 impl<S: Sync, DB: Backend> axum::extract::FromRequestParts<S> for Inbox<DB> {
     type Rejection = (axum::http::StatusCode, &'static str);
 

@@ -20,7 +20,6 @@ use crate::service::keeper::Keeper;
 use crate::service::lifecycle::StopCause;
 use crate::service::log;
 use crate::service::router::Router;
-#[cfg(feature = "serve")]
 use crate::service::server::Server;
 use crate::stop::{StopSignal, with_signal};
 
@@ -158,7 +157,6 @@ impl<DB: Backend> Service<DB> {
 
         // Open the port before the checks, which may wait for the database. Until they pass, only safe methods such as
         // GET are served, and the others wait.
-        #[cfg(feature = "serve")]
         let server = match settings.server.take() {
             Some((listen, router)) => {
                 #[cfg(feature = "webhooks")]
@@ -178,7 +176,6 @@ impl<DB: Backend> Service<DB> {
             _ = &mut stop => Ok(None),
         };
         let Ok(Some(assembly)) = prepared else {
-            #[cfg(feature = "serve")]
             if let Some(server) = &server {
                 server.abandon().await;
             }
@@ -189,7 +186,6 @@ impl<DB: Backend> Service<DB> {
         let routes = assembly.describe_routes();
         let version = assembly.version();
         let mut running = assembly.start(&mut settings);
-        #[cfg(feature = "serve")]
         if let Some(server) = &server {
             running.start(server.requests.clone(), &settings.monitor);
             // Warn of HTTP endpoints whose external calls may outlast the grace period of a shutdown. An axum router
@@ -202,14 +198,10 @@ impl<DB: Backend> Service<DB> {
 
         // The health now shows the service as running.
         settings.monitor.set_idle(None);
-        #[cfg(feature = "serve")]
         if let Some(server) = &server {
             server.admit_all();
         }
-        #[cfg(feature = "serve")]
         let address = server.as_ref().and_then(|server| server.address);
-        #[cfg(not(feature = "serve"))]
-        let address = None;
         log::started(&settings.monitor, &version, address, &routes);
 
         // Run until the stop, or until the service cannot go on: its pool was closed, or a loop has found settings that
@@ -225,7 +217,6 @@ impl<DB: Backend> Service<DB> {
         tracing::info!(target: "idem", service, grace = write(settings.grace), "the service is stopping");
 
         // Begin to drain the requests first. The loops get what is left of the grace period.
-        #[cfg(feature = "serve")]
         if let Some(server) = &server {
             let cause = *ended.as_ref().unwrap_or(&StopCause::Failed);
             settings.grace = server.drain(settings.grace, cause).await;
