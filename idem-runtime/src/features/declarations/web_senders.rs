@@ -32,11 +32,8 @@ pub(super) fn record(program: &Program, facts: &Facts, next: &mut Snapshot) -> V
         let routes = routes_with_claims(program, inbox, facts, next);
         let known = entry(program, inbox, next);
 
-        // Releases before 0.1.9 have their senders only in their reports.
-        let mut before = known.current.clone();
-        before.extend(reported(program, inbox, facts).cloned());
-        let gone = &(&before - own) - &(&known.former - &known.current);
-        let arrived = &(own - &before) - &known.former;
+        let gone = &known.current - own;
+        let arrived = &(own - &known.current) - &known.former;
 
         // Routes that name their sender do not get its messages under another name.
         let is_unnamed = gone.contains("") || arrived.contains("");
@@ -79,19 +76,6 @@ fn entry<'s>(program: &Program, inbox: &str, stored: &'s mut Snapshot) -> &'s mu
         all.len() - 1
     });
     &mut all[index]
-}
-
-fn reported<'f>(program: &Program, inbox: &str, facts: &'f Facts) -> impl Iterator<Item = &'f String> {
-    let service = match &program.tenant {
-        Some(tenant) => format!("{}/{tenant}", program.namespace),
-        None => program.namespace.clone(),
-    };
-    facts
-        .fleet
-        .senders
-        .get(&(service, inbox.to_owned()))
-        .into_iter()
-        .flatten()
 }
 
 /// Returns the patterns by which handlers that have claims get this inbox's messages.
