@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use maud::Markup;
+use maud::Html;
 
 use crate::problem::Problem;
 use crate::view::layout;
@@ -11,14 +11,14 @@ use crate::visit::Visit;
 pub(crate) type Answer = Result<Reply, Problem>;
 
 pub(crate) enum Reply {
-    Page(StatusCode, String, Markup),
+    Page(StatusCode, String, Html),
     Redirect(String),
     /// A file name that needs no quoting, and the file.
     Download(String, Vec<u8>),
 }
 
 impl Reply {
-    pub(crate) fn page(title: impl Into<String>, body: Markup) -> Self {
+    pub(crate) fn page(title: impl Into<String>, body: Html) -> Self {
         Self::Page(StatusCode::OK, title.into(), body)
     }
 

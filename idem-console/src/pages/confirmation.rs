@@ -2,7 +2,7 @@
 
 use idem::Backend;
 use idem::operator::{Change, Disposition};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::params::Params;
@@ -18,9 +18,9 @@ pub(super) struct Question {
     pub(super) back: (String, &'static str),
     /// The form's fields, from which the plan can be restored.
     pub(super) fields: Params,
-    pub(super) notes: Markup,
+    pub(super) notes: Html,
     /// The first of the selected rows.
-    pub(super) sample: Vec<Markup>,
+    pub(super) sample: Vec<Html>,
 }
 
 pub(super) fn ask(visit: &Visit, plan: &impl Change, question: Question) -> Reply {

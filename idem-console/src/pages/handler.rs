@@ -2,7 +2,7 @@
 
 use idem::Backend;
 use idem::replicas::{HandlerCall, HandlerStatus, Minute, Replicas};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::inbox::state_badge;
@@ -62,7 +62,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 }
 
 /// Renders the totals, and the charts of calls and durations.
-fn figures(status: &HandlerStatus) -> Markup {
+fn figures(status: &HandlerStatus) -> Html {
     let series = |of: fn(&Minute) -> u64| status.minutes.iter().map(of).collect::<Vec<_>>();
     let total = |series: &[u64]| html! { (number(series.iter().copied().fold(0, u64::saturating_add))) };
     let calls = series(|minute| minute.calls);
@@ -90,7 +90,7 @@ fn figures(status: &HandlerStatus) -> Markup {
     }
 }
 
-fn running(visit: &Visit, status: &HandlerStatus) -> Markup {
+fn running(visit: &Visit, status: &HandlerStatus) -> Html {
     html! {
         section.card id="running" {
             div.head { h2 { "Running" } span.faint { "the oldest first" } }
@@ -100,13 +100,7 @@ fn running(visit: &Visit, status: &HandlerStatus) -> Markup {
     }
 }
 
-fn waiting(
-    visit: &Visit,
-    replicas: &Replicas,
-    handler: &str,
-    status: &HandlerStatus,
-    causes: &behind::Causes,
-) -> Markup {
+fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerStatus, causes: &behind::Causes) -> Html {
     html! {
         section.card id="waiting" {
             h2 { "Waiting" }
@@ -136,7 +130,7 @@ fn waiting(
     }
 }
 
-fn errors(visit: &Visit, status: &HandlerStatus) -> Markup {
+fn errors(visit: &Visit, status: &HandlerStatus) -> Html {
     html! {
         section.card id="errors" {
             h2 { "Last errors" }
@@ -146,7 +140,7 @@ fn errors(visit: &Visit, status: &HandlerStatus) -> Markup {
     }
 }
 
-fn call(visit: &Visit, call: &HandlerCall, after_age: &str) -> Markup {
+fn call(visit: &Visit, call: &HandlerCall, after_age: &str) -> Html {
     html! {
         li {
             div.main {
@@ -160,7 +154,7 @@ fn call(visit: &Visit, call: &HandlerCall, after_age: &str) -> Markup {
 
 /// Renders the routes from each consumer, with the pauses that hold them, and for each service the button that pauses the
 /// handler.
-fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerStatus) -> Markup {
+fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerStatus) -> Html {
     html! {
         section.card id="routes" {
             div.head { h2 { "Routes" } span.faint { (status.processes) @if status.processes == 1 { " process" } @else { " processes" } } }
@@ -190,7 +184,7 @@ fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSta
     }
 }
 
-fn settings(status: &HandlerStatus) -> Markup {
+fn settings(status: &HandlerStatus) -> Html {
     html! {
         section.card id="settings" {
             div.head { h2 { "Settings" } span.faint { "all others are the service's" } }

@@ -7,7 +7,7 @@ use idem::Backend;
 use idem::inbox::{Entry, Filter, Group, State};
 use idem::operator::{InboxAction, InboxPlan};
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::timeout;
 
 use crate::app::App;
@@ -124,7 +124,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
 /// Renders the badges that say what a row waits for. If the row is paused or no process handles it, that replaces
 /// "ready".
-pub(super) fn badges(state: State, queue: &str, handler: Option<&str>, replicas: &Replicas) -> Markup {
+pub(super) fn badges(state: State, queue: &str, handler: Option<&str>, replicas: &Replicas) -> Html {
     let obstacle = if replicas.lacks_process(queue, handler) {
         let missing = if handler.is_some() { "handler" } else { "inbox" };
         badge(Tone::Bad, &format!("no process has this {missing}"))
@@ -137,7 +137,7 @@ pub(super) fn badges(state: State, queue: &str, handler: Option<&str>, replicas:
 }
 
 /// Names the handler whose earlier message blocks this row's key, with a link to that handler's rows.
-pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
+pub(super) fn holder(visit: &Visit, entry: &Entry) -> Html {
     html! {
         @if let Some(holder) = &entry.held_up_by {
             @let copies = Params::single("inbox", &entry.queue).with("handler", holder);
@@ -146,7 +146,7 @@ pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
     }
 }
 
-pub(super) fn state_badge(state: State) -> Markup {
+pub(super) fn state_badge(state: State) -> Html {
     let (tone, label) = match state {
         State::Postdated => (Tone::Bad, "written while the clock was ahead"),
         State::Failed => (Tone::Bad, "failed, will be retried"),
@@ -160,7 +160,7 @@ pub(super) fn state_badge(state: State) -> Markup {
     badge(tone, label)
 }
 
-fn buttons(visit: &Visit, state: State, fields: &Params) -> Markup {
+fn buttons(visit: &Visit, state: State, fields: &Params) -> Html {
     let all = [
         (InboxAction::Drop, "/inbox/drop", "Drop…"),
         (InboxAction::Run, "/inbox/run", "Run now…"),
@@ -188,7 +188,7 @@ pub(super) fn fields_of(group: &Group) -> Params {
 
 /// Renders the row for a group of waiting messages with the same inbox, handler and state. Its link and its buttons
 /// select that group.
-fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
+fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Html {
     let fields = fields_of(group);
 
     html! {
@@ -210,7 +210,7 @@ fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
 
 /// Renders the row for one waiting message, with its last error, the handler that holds it up, its state and its
 /// buttons.
-pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup {
+pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Html {
     html! {
         li.concern {
             (summary(visit, entry, replicas))
@@ -219,7 +219,7 @@ pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup
     }
 }
 
-fn summary(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup {
+fn summary(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Html {
     html! {
         div.main {
             span.title { (message_link(visit, &entry.id)) }

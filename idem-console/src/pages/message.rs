@@ -11,7 +11,7 @@ use idem::Backend;
 use idem::declarations::Records;
 use idem::message::MAX_KEY_BYTES;
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::message::mentions::Matches;
@@ -110,7 +110,7 @@ async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result
 }
 
 /// Renders the card that lists what a search cannot find.
-fn not_kept(visit: &Visit, story: &Story) -> Markup {
+fn not_kept(visit: &Visit, story: &Story) -> Html {
     let bounds = mentions::bounds(visit);
     let mut notes = vec![
         bounds.as_str(),

@@ -12,7 +12,7 @@ use idem::Backend;
 use idem::doctor::{Report, Severity};
 use idem::health::Condition;
 use idem::replicas::{Process, Replicas};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::cache::Reading;
@@ -128,7 +128,7 @@ enum Processes {
 /// Renders the card "Needs attention".
 ///
 /// `all` has the problems that were found so far. The errors in the doctor's `report` are added to them.
-fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, processes: Processes) -> Markup {
+fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, processes: Processes) -> Html {
     // If the database is unreadable, leave out the findings of the doctor's checks, which would only repeat that
     // problem.
     let is_unreadable = all.iter().any(|concern| concern.kind == "unreadable");
@@ -187,7 +187,7 @@ fn stalls_concern<'a>(loops: impl Iterator<Item = &'a Loop>) -> Option<Concern> 
 
 /// Renders one problem in the card "Needs attention", with its cause, the next step, and these links. Mild problems get
 /// a warning icon, and all others an error icon.
-pub(super) fn concern(visit: &Visit, concern: &Concern, links: &Markup) -> Markup {
+pub(super) fn concern(visit: &Visit, concern: &Concern, links: &Html) -> Html {
     let is_mild = [
         "refused_events",
         "outbox_lag",
@@ -216,7 +216,7 @@ pub(super) fn concern(visit: &Visit, concern: &Concern, links: &Markup) -> Marku
 }
 
 /// Renders the links to the pages that show more about a problem.
-fn links(visit: &Visit, concern: &Concern) -> Markup {
+fn links(visit: &Visit, concern: &Concern) -> Html {
     html! {
         @if let Some(handler) = &concern.handler {
             a.button href=(visit.url_with("/handler", &Params::single("name", handler))) { "See the handler" }
@@ -227,7 +227,7 @@ fn links(visit: &Visit, concern: &Concern) -> Markup {
 
 /// Renders the card with the doctor's warnings and notes. `report` is `None` while the doctor is still running. Its
 /// errors, and a failure to run it, are left to the card "Needs attention".
-fn doctor(report: Option<&Reading<Report>>) -> Markup {
+fn doctor(report: Option<&Reading<Report>>) -> Html {
     let Some(reading) = report else {
         return html! { section.card { (loading("The doctor is checking the database…")) } };
     };
@@ -261,7 +261,7 @@ fn doctor(report: Option<&Reading<Report>>) -> Markup {
 
 /// Renders the row for one background loop of this process, such as a consumer or the relay: its state, the reasons for
 /// it, and a button to pause or resume it. `state.is_paused` is `None` for a loop that cannot be paused.
-fn one_loop(visit: &Visit, state: &Loop) -> Markup {
+fn one_loop(visit: &Visit, state: &Loop) -> Html {
     let (tone, label) = match (&state.stall, state.is_paused, &state.wait) {
         (Some(_), ..) => (Tone::Bad, "stalled"),
         (_, Some(true), _) => (Tone::Warn, "paused"),

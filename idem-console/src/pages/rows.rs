@@ -2,7 +2,7 @@
 
 use idem::failures::Letter;
 use idem::{effects, failures, outbox};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::params::Params;
 use crate::text::count;
@@ -62,7 +62,7 @@ pub(super) fn event_state(state: outbox::State) -> StateLabel {
     StateLabel::new(tone, state.name())
 }
 
-pub(super) fn state(state: StateLabel) -> Markup {
+pub(super) fn state(state: StateLabel) -> Html {
     badge(state.tone, state.label)
 }
 
@@ -72,7 +72,7 @@ pub(super) fn key_of(letter: &Letter) -> Option<&str> {
     keys.into_iter().find_map(Option::as_deref)
 }
 
-pub(super) fn letter(visit: &Visit, letter: &Letter) -> Markup {
+pub(super) fn letter(visit: &Visit, letter: &Letter) -> Html {
     html! {
         div.main {
             a.title href=(visit.url(format!("/letters/{}", letter.id))) {
@@ -89,7 +89,7 @@ pub(super) fn letter(visit: &Visit, letter: &Letter) -> Markup {
     }
 }
 
-pub(super) fn effect(visit: &Visit, entry: &effects::Entry) -> Markup {
+pub(super) fn effect(visit: &Visit, entry: &effects::Entry) -> Html {
     html! {
         div.main {
             a.title href=(visit.url(format!("/effects/{}", entry.key))) {
@@ -118,7 +118,7 @@ pub(super) fn event_url(visit: &Visit, entry: &outbox::Entry) -> String {
     visit.url_with(format!("/outbox/{}", entry.position), &table_of(entry))
 }
 
-pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Markup {
+pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Html {
     let event = &entry.event;
     html! {
         div.main {
@@ -136,7 +136,7 @@ pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Markup {
 }
 
 /// Links to the message that an event became, and names the consumers that claimed it.
-pub(super) fn became(visit: &Visit, id: &str, consumers: &[&str]) -> Markup {
+pub(super) fn became(visit: &Visit, id: &str, consumers: &[&str]) -> Html {
     html! {
         @if consumers.is_empty() { span.faint { "No handler in this database has a claim under its id." } }
         @else {
@@ -146,6 +146,6 @@ pub(super) fn became(visit: &Visit, id: &str, consumers: &[&str]) -> Markup {
     }
 }
 
-pub(super) fn checkbox(visit: &Visit, field: &str, value: i64) -> Markup {
+pub(super) fn checkbox(visit: &Visit, field: &str, value: i64) -> Html {
     html! { @if visit.may_change() { input type="checkbox" name=(field) value=(value) aria-label={ "Select #" (value) }; } }
 }

@@ -1,6 +1,6 @@
 //! Draws a handler's figures as a bar for each minute, the oldest first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::text::{count, microseconds, number};
 
@@ -8,7 +8,7 @@ const HEIGHT: u64 = 40;
 const STEP: usize = 8;
 
 /// `claims` has the number of messages in each minute, and `given_up` the number of dead letters among them.
-pub(crate) fn bars(claims: &[u64], given_up: &[u64]) -> Markup {
+pub(crate) fn bars(claims: &[u64], given_up: &[u64]) -> Html {
     let describe = |claims: u64, failed| {
         let applied = format!("{} applied", number(claims.saturating_sub(failed)));
         [applied, count(failed, "dead letter")]
@@ -22,14 +22,14 @@ pub(crate) fn bars(claims: &[u64], given_up: &[u64]) -> Markup {
 }
 
 /// `failed` has the number of failures among each minute's `calls`.
-pub(crate) fn calls(calls: &[u64], failed: &[u64]) -> Markup {
+pub(crate) fn calls(calls: &[u64], failed: &[u64]) -> Html {
     let describe = |calls, failed| [count(calls, "call"), format!("{} failed", number(failed))];
     let label = rate_label(calls);
     html! { (draw(calls, failed, "failed", &label, describe)) p.faint.small { (label) } }
 }
 
 /// Draws each minute's median in front of its 99th percentile. Both are in microseconds.
-pub(crate) fn durations(medians: &[u64], p99s: &[u64]) -> Markup {
+pub(crate) fn durations(medians: &[u64], p99s: &[u64]) -> Html {
     let describe = |p99, median| {
         let median = format!("median {}", microseconds(median));
         [format!("99th percentile {}", microseconds(p99)), median]
@@ -51,7 +51,7 @@ fn rate_label(minutes: &[u64]) -> String {
 }
 
 /// Draws each of the `parts` in front of its whole, with this class. `describe` returns the titles of both bars.
-fn draw(wholes: &[u64], parts: &[u64], class: &str, label: &str, describe: impl Fn(u64, u64) -> [String; 2]) -> Markup {
+fn draw(wholes: &[u64], parts: &[u64], class: &str, label: &str, describe: impl Fn(u64, u64) -> [String; 2]) -> Html {
     // Scale a bar to the highest, but keep it 2 units high, so that an idle minute is visible.
     let highest = highest(wholes).max(1);
     let height = |value: u64| (value.saturating_mul(HEIGHT) / highest).clamp(2, HEIGHT);

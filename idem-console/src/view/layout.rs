@@ -1,7 +1,7 @@
 //! The frame around each page, and the pages that need no database.
 
 use idem::operator::Applied;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::problem::Problem;
 use crate::text::{count, visible};
@@ -17,7 +17,7 @@ pub(crate) const SECTIONS: [(&str, &str); 5] = [
 ];
 
 /// Wraps a page's body in the HTML document that all pages share, with the header and the notice about the last change.
-pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
+pub(crate) fn page(visit: &Visit, title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -49,7 +49,7 @@ pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
 
 /// Renders the bar at the top of each page. Only a visitor who is signed in (`visit.who`) sees the database's name, the
 /// search and the navigation.
-fn header(visit: &Visit) -> Markup {
+fn header(visit: &Visit) -> Html {
     let is_current = |path: &str| visit.path == path || path != "/" && visit.path.starts_with(path);
     html! {
         header.top { div.bar {
@@ -160,7 +160,7 @@ fn notice(visit: &Visit) -> Option<String> {
     })
 }
 
-pub(crate) fn problem(problem: &Problem) -> Markup {
+pub(crate) fn problem(problem: &Problem) -> Html {
     html! {
         section.card.message role="alert" {
             (icon(if problem.lacks_table { Tone::Info } else { Tone::Bad }))
@@ -172,7 +172,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
 }
 
 /// Renders the sign-in form. `may_be_one_of_many` adds a warning that other replicas do not know a random token.
-pub(crate) fn sign_in(action: &str, was_wrong: bool, may_be_one_of_many: bool) -> Markup {
+pub(crate) fn sign_in(action: &str, was_wrong: bool, may_be_one_of_many: bool) -> Html {
     html! {
         form.card.message.narrow method="post" action=(action) {
             h1 { "Sign in" }

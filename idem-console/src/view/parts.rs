@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::params::Params;
 use crate::text::{self, clipped, visible};
@@ -30,11 +30,11 @@ impl Tone {
     }
 }
 
-pub(crate) fn badge(tone: Tone, label: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, label: &str) -> Html {
     html! { span class={ "badge " (tone.class()) } { (label) } }
 }
 
-pub(crate) fn icon(tone: Tone) -> Markup {
+pub(crate) fn icon(tone: Tone) -> Html {
     let path = match tone {
         Tone::Good => "M5.5 10.5l3 3 6-7",
         Tone::Warn | Tone::Bad => "M10 5v6M10 14.6v.1",
@@ -45,7 +45,7 @@ pub(crate) fn icon(tone: Tone) -> Markup {
 }
 
 /// Renders text in which backticks mark code.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     html! {
         @for (index, part) in visible(text).split('`').enumerate() {
             @if index % 2 == 0 { (part) } @else { code { (part) } }
@@ -53,12 +53,12 @@ pub(crate) fn prose(text: &str) -> Markup {
     }
 }
 
-pub(crate) fn banner(tone: Tone, text: &str) -> Markup {
+pub(crate) fn banner(tone: Tone, text: &str) -> Html {
     html! { p class={ "banner " (tone.class()) } { (prose(text)) } }
 }
 
 /// Renders an action's consequences, the first in bold, and then its warnings.
-pub(crate) fn consequences(consequences: &[String], warnings: &[String]) -> Markup {
+pub(crate) fn consequences(consequences: &[String], warnings: &[String]) -> Html {
     html! {
         @for (index, sentence) in consequences.iter().enumerate() {
             @if index == 0 { p { strong { (prose(sentence)) } } } @else { p { (prose(sentence)) } }
@@ -68,7 +68,7 @@ pub(crate) fn consequences(consequences: &[String], warnings: &[String]) -> Mark
 }
 
 /// A page's heading, below the link to its section.
-pub(crate) fn heading(back: Option<(String, &str)>, title: &Markup, actions: &Markup) -> Markup {
+pub(crate) fn heading(back: Option<(String, &str)>, title: &Html, actions: &Html) -> Html {
     html! {
         div.heading {
             div {
@@ -80,35 +80,35 @@ pub(crate) fn heading(back: Option<(String, &str)>, title: &Markup, actions: &Ma
     }
 }
 
-pub(crate) fn empty(tone: Tone, title: &str, text: &str) -> Markup {
+pub(crate) fn empty(tone: Tone, title: &str, text: &str) -> Html {
     html! { div.empty { (icon(tone)) strong { (title) } p { (prose(text)) } } }
 }
 
 /// Renders a placeholder for data that is still loading. The page's script sees it, and reloads soon.
-pub(crate) fn loading(text: &str) -> Markup {
+pub(crate) fn loading(text: &str) -> Html {
     html! { p.loading data-loading { (text) } }
 }
 
-pub(crate) fn time(time: SystemTime) -> Markup {
+pub(crate) fn time(time: SystemTime) -> Html {
     let utc = text::utc(time);
     html! { time datetime={ (utc) "Z" } title={ (utc) " UTC" } { (text::relative(time)) } }
 }
 
-pub(crate) fn exact_time(at: SystemTime) -> Markup {
+pub(crate) fn exact_time(at: SystemTime) -> Html {
     html! { (format!("{:.19} UTC", text::utc(at))) " " (time(at)) }
 }
 
 /// A name from the program, such as a consumer's or a topic's.
-pub(crate) fn name(name: &str) -> Markup {
+pub(crate) fn name(name: &str) -> Html {
     html! { bdi { (visible(name)) } }
 }
 
-pub(crate) fn hidden() -> Markup {
+pub(crate) fn hidden() -> Html {
     html! { span.withheld { "hidden" } }
 }
 
 /// Renders up to `bytes` of text that may be personal, or "hidden" if the console hides data.
-pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Markup {
+pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Html {
     if visit.shows_data() {
         name(&clipped(text, bytes))
     } else {
@@ -117,7 +117,7 @@ pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Markup {
 }
 
 /// Renders a message's key as a link to the page with that message's timeline.
-pub(crate) fn message_link(visit: &Visit, key: &str) -> Markup {
+pub(crate) fn message_link(visit: &Visit, key: &str) -> Html {
     if !visit.shows_data() {
         return hidden();
     }
@@ -125,19 +125,19 @@ pub(crate) fn message_link(visit: &Visit, key: &str) -> Markup {
 }
 
 /// Renders a handler's name as a link to its page.
-pub(crate) fn handler_link(visit: &Visit, handler: &str) -> Markup {
+pub(crate) fn handler_link(visit: &Visit, handler: &str) -> Html {
     html! { a href=(visit.url_with("/handler", &Params::single("name", handler))) { (name(handler)) } }
 }
 
-pub(crate) fn fact(label: &str, value: &Markup) -> Markup {
+pub(crate) fn fact(label: &str, value: &Html) -> Html {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
-pub(crate) fn error_card(visit: &Visit, error: &str) -> Markup {
+pub(crate) fn error_card(visit: &Visit, error: &str) -> Html {
     html! { section.card { h2 { "Last error" } pre.error { (data(visit, error, 16 << 10)) } } }
 }
 
-pub(crate) fn headers_card(visit: &Visit, headers: &[(&str, &[u8])]) -> Markup {
+pub(crate) fn headers_card(visit: &Visit, headers: &[(&str, &[u8])]) -> Html {
     const MOST: usize = 100;
     html! {
         section.card {
@@ -157,17 +157,17 @@ pub(crate) fn headers_card(visit: &Visit, headers: &[(&str, &[u8])]) -> Markup {
     }
 }
 
-pub(crate) fn hidden_fields(params: &Params) -> Markup {
+pub(crate) fn hidden_fields(params: &Params) -> Html {
     html! { @for (name, value) in params.fields() { input type="hidden" name=(name) value=(value); } }
 }
 
 /// Renders a form with a single button, for a change that needs no confirmation.
-pub(crate) fn post_button(action: &str, fields: &Params, class: &str, label: &str) -> Markup {
+pub(crate) fn post_button(action: &str, fields: &Params, class: &str, label: &str) -> Html {
     html! { form method="post" action=(action) { (hidden_fields(fields)) button class=(class) { (label) } } }
 }
 
 /// A drop-down list of values and their labels.
-pub(crate) fn select(visit: &Visit, label: &str, field: &str, options: &[(String, String)]) -> Markup {
+pub(crate) fn select(visit: &Visit, label: &str, field: &str, options: &[(String, String)]) -> Html {
     let chosen = visit.params.get(field).unwrap_or_default();
     html! {
         label.field { (label)
@@ -180,7 +180,7 @@ pub(crate) fn select(visit: &Visit, label: &str, field: &str, options: &[(String
 }
 
 /// Links that set one field of this page's filter.
-pub(crate) fn tabs(visit: &Visit, filter: &Params, field: &str, tabs: &[(String, Markup)]) -> Markup {
+pub(crate) fn tabs(visit: &Visit, filter: &Params, field: &str, tabs: &[(String, Html)]) -> Html {
     let chosen = filter.get(field).unwrap_or_default();
     html! {
         nav.tabs aria-label="Filter" {
@@ -201,7 +201,7 @@ pub(crate) fn split_page<T>(rows: &mut Vec<T>, limit: u32) -> Option<&T> {
 }
 
 /// The links to the first page, and to the one after the row `next`.
-pub(crate) fn pager(visit: &Visit, next: Option<String>) -> Markup {
+pub(crate) fn pager(visit: &Visit, next: Option<String>) -> Html {
     let first = visit.params.without("after");
     let is_first = visit.params.get("after").is_none();
     html! {

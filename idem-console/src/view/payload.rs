@@ -7,7 +7,7 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use idem::internal::decode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::value::RawValue;
 use similar::{ChangeTag, TextDiff};
 
@@ -240,7 +240,7 @@ fn string_length(json: &str) -> usize {
 
 /// Renders a card that shows a payload as JSON, text or hexadecimal. `download` is the URL of the whole payload. If the
 /// console hides data, the card only gives the payload's size and format.
-pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<String>) -> Markup {
+pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<String>) -> Html {
     let size = count(payload.len() as u64, "byte");
 
     // `plain` decompresses a gzip payload, and borrows any other.
@@ -269,7 +269,7 @@ pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<
 
 /// Renders a payload as highlighted JSON, as text, or as a hex dump. `visible` escapes the characters that could
 /// mislead a reader.
-fn block(payload: &[u8], form: Form) -> Markup {
+fn block(payload: &[u8], form: Form) -> Html {
     let printable = |byte: &u8| {
         if byte.is_ascii_graphic() || *byte == b' ' {
             char::from(*byte)
@@ -301,7 +301,7 @@ fn block(payload: &[u8], form: Form) -> Markup {
 }
 
 /// Renders the lines in which two payloads differ, with three lines of context.
-pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
+pub(crate) fn diff(old: &[u8], new: &[u8]) -> Html {
     // Decompress both payloads, and format them alike: in hexadecimal if either is binary, and otherwise as indented
     // JSON or plain text.
     let old = &*plain(old);

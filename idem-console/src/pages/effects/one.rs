@@ -3,7 +3,7 @@
 use idem::Backend;
 use idem::effects::{EffectKey, Entry, Status};
 use idem::failures::{Filter, Letter, State};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::effects::outcome;
@@ -80,7 +80,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectK
     Ok(Reply::page("Effect", body))
 }
 
-pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
+pub(super) fn facts(visit: &Visit, entry: &Entry) -> Html {
     html! {
         section.card {
             h2 { "Details" }
@@ -134,7 +134,7 @@ fn meaning(entry: &Entry) -> &'static str {
 }
 
 /// Renders a button for each outcome that an operator may record for the effect, given its status.
-fn choices(visit: &Visit, entry: &Entry) -> Markup {
+fn choices(visit: &Visit, entry: &Entry) -> Html {
     let mut possible = Vec::from(outcome::all(entry));
     possible.retain(|settlement| settlement.check(entry).is_ok());
     let path = format!("/effects/{}/settle", entry.key);

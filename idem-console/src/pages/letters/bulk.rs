@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use idem::Backend;
 use idem::failures::{Filter, Letter, State};
 use idem::operator::{LetterAction, LetterPlan};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::letters::filter::{self, FIELDS};
@@ -101,7 +101,7 @@ async fn left_out<DB: Backend>(
     visit: &Visit,
     as_of: SystemTime,
     is_drop: bool,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     if !is_drop || visit.params.get("state").is_some() {
         return Ok(html! {});
     }
@@ -150,7 +150,7 @@ pub(super) fn keys(letter: &Letter) -> impl Iterator<Item = String> {
 /// Renders the part of the confirmation page that explains a replay or a drop: its consequences, a field for the rate
 /// of a replay, and a few calls to external APIs (effects) that these messages have made. `plan` may cover only the
 /// first of the `total` dead letters.
-fn about(visit: &Visit, plan: &LetterPlan, total: u64) -> Markup {
+fn about(visit: &Visit, plan: &LetterPlan, total: u64) -> Html {
     html! {
         div.pad.text {
             (consequences(&plan.consequences(), &plan.warnings()))

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use idem::Backend;
 use idem::operator::{ActionError, CorrectionPlan, LetterAction, ObjectionKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::letters::job;
@@ -128,7 +128,7 @@ fn check_size(payload: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-fn frame(visit: &Visit, plan: &CorrectionPlan, form: Encoding, fields: &Markup) -> Markup {
+fn frame(visit: &Visit, plan: &CorrectionPlan, form: Encoding, fields: &Html) -> Html {
     let letter = &plan.contents.letter;
     let back = visit.url(format!("/letters/{}", letter.id));
     let hidden = Params::single("seen", plan.seen()).with("form", form.name());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::operator::{Applied, Disposition, Job, JobProgress, JobState, LetterAction};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::timeout;
 
 use crate::app::App;
@@ -139,7 +139,7 @@ fn words(action: LetterAction) -> ActionWords {
 }
 
 /// Renders a banner for each unfinished bulk replay or drop, for the list of dead letters.
-pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Markup {
+pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Html {
     html! {
         @for job in jobs.iter().take(10) {
             @let (tone, state) = match job.state {
@@ -221,7 +221,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
 
 /// Renders the banners that say why a bulk replay or drop is not finishing. A replay only marks dead letters, and a
 /// replayer in the service then delivers them. `lacks_replayer` means that some are marked, but no replayer is active.
-fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bool, is_awaited: bool) -> Markup {
+fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bool, is_awaited: bool) -> Html {
     // A replayer may also be active, but have finished none of this job's dead letters.
     let is_stuck = lacks_replayer || progress.marked > 0 && progress.done + progress.failed == 0;
     html! {
@@ -251,7 +251,7 @@ fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bo
 }
 
 /// Lists the dead letters that a replay skipped because it would repeat an effect that was undone.
-fn undone(visit: &Visit, ids: &[i64]) -> Markup {
+fn undone(visit: &Visit, ids: &[i64]) -> Html {
     const MOST: usize = 200;
     html! {
         @if !ids.is_empty() {
@@ -265,7 +265,7 @@ fn undone(visit: &Visit, ids: &[i64]) -> Markup {
 }
 
 /// Renders how many dead letters a bulk replay or drop has handled, followed by the other counts that are not zero.
-fn figures(job: &Job, progress: &JobProgress) -> Markup {
+fn figures(job: &Job, progress: &JobProgress) -> Html {
     let figure = |label: &str, value| html! { div { dt { (label) } dd { (number(value)) } } };
     let others = [
         ("Still marked", progress.marked),

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use idem::Backend;
 use idem::failures::{Group, Letter, State};
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::letters::filter::{self, FIELDS, STATES};
@@ -82,7 +82,7 @@ fn may_replay(visit: &Visit) -> bool {
     visit.may_change() && visit.params.get("state") != Some(&State::Archived.to_string())
 }
 
-fn all_that_match(visit: &Visit, fields: &Params) -> Markup {
+fn all_that_match(visit: &Visit, fields: &Params) -> Html {
     html! {
         @if visit.may_change() { a.button.danger href=(visit.url_with("/letters/drop", fields)) { "Drop all that match…" } }
         @if may_replay(visit) { a.button.primary href=(visit.url_with("/letters/replay", fields)) { "Replay all that match…" } }
@@ -90,7 +90,7 @@ fn all_that_match(visit: &Visit, fields: &Params) -> Markup {
 }
 
 /// Renders the form that filters dead letters by handler, state and time. `fields` has the current filter.
-fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
+fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Html {
     let option = |value: &str, label: &str| (value.to_owned(), label.to_owned());
     let mut names = vec![option("", "All")];
     let mut states = vec![option("", "All but archived")];
@@ -122,7 +122,7 @@ fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
     }
 }
 
-fn partial(visit: &Visit, fields: &Params, older: i64) -> Markup {
+fn partial(visit: &Visit, fields: &Params, older: i64) -> Html {
     html! {
         p.banner.info {
             "This page covers the newest " (number(NEWEST.into())) " dead letters that match. "
@@ -134,7 +134,7 @@ fn partial(visit: &Visit, fields: &Params, older: i64) -> Markup {
 
 /// Renders the card with a row for each group of dead letters that have the same handler and error. `fields` has the
 /// current filter. `is_partial` means that only the newest dead letters were counted.
-fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) -> Markup {
+fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) -> Html {
     html! {
         section.card id="groups" {
             div.head { h2 { "By error" } span.faint { (at_least(groups.len() as u64, is_partial, "group")) } }
@@ -166,7 +166,7 @@ fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) 
     }
 }
 
-fn list(visit: &Visit, fields: &Params, letters: &[Letter]) -> Markup {
+fn list(visit: &Visit, fields: &Params, letters: &[Letter]) -> Html {
     html! {
         form.card id="letters" action=(visit.url("/letters/replay")) {
             (hidden_fields(&fields.only(&["state"]).with("ticked", 1)))

@@ -5,7 +5,7 @@ use idem::effects::{self, Entry};
 use idem::failures::{Contents, Filter, Letter, State};
 use idem::operator::{LetterAction, LetterPlan, Record};
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::effects::one::note_replays;
@@ -100,7 +100,7 @@ pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64)
 
 /// Renders a dead letter's buttons. "Replay" acts at once, unless its plan has a warning that needs a confirmation
 /// page.
-fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
+fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Html {
     let only = Params::single("id", letter.id).with("state", letter.state);
     let as_it_is = only
         .with("count", 1)
@@ -120,7 +120,7 @@ fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
 }
 
 /// Shows how a payload that the producer sent later differs from the dead letter's.
-fn copy_card(visit: &Visit, contents: &Contents, copy: &Record) -> Markup {
+fn copy_card(visit: &Visit, contents: &Contents, copy: &Record) -> Html {
     let current = contents.received.payload();
     let sent = copy.replacement.as_deref().unwrap_or_default();
     let is_shown = visit.shows_data() && sent.len().max(current.len()) <= MOST_FORMATTED;
@@ -140,7 +140,7 @@ fn copy_card(visit: &Visit, contents: &Contents, copy: &Record) -> Markup {
     }
 }
 
-fn effects_card(visit: &Visit, effects: &[Entry]) -> Markup {
+fn effects_card(visit: &Visit, effects: &[Entry]) -> Html {
     html! {
         @if !effects.is_empty() {
             section.card {
@@ -151,7 +151,7 @@ fn effects_card(visit: &Visit, effects: &[Entry]) -> Markup {
     }
 }
 
-fn facts(visit: &Visit, contents: &Contents) -> Markup {
+fn facts(visit: &Visit, contents: &Contents) -> Html {
     let letter = &contents.letter;
     let group = Params::single("consumer", &letter.consumer).with("group", &letter.group);
 

@@ -5,7 +5,7 @@ use idem::failures::Letter;
 use idem::operator::{Mentions, Scope};
 use idem::replicas::Replicas;
 use idem::{Backend, failures, inbox, outbox};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::message::story::Story;
@@ -98,7 +98,7 @@ impl Matches {
         self.letters.len() + self.waiting.len() + self.events.len() == 0
     }
 
-    pub(super) fn card(&self, visit: &Visit, replicas: &Replicas) -> Markup {
+    pub(super) fn card(&self, visit: &Visit, replicas: &Replicas) -> Html {
         html! {
             @if !self.is_empty() {
                 section.card id="mentions" {

@@ -6,7 +6,7 @@ use idem::failures::{Attempts, Letter};
 use idem::operator::{CallOutcome, Claim, Finished, FinishedCall, Record, State, Trace};
 use idem::replicas::Replicas;
 use idem::{effects, inbox, outbox};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::pages::message::story::{Story, cause_of};
 use crate::pages::{self, rows};
@@ -18,12 +18,12 @@ use crate::visit::Visit;
 
 struct Item {
     tone: Tone,
-    title: Markup,
-    detail: Markup,
+    title: Html,
+    detail: Html,
 }
 
 /// Renders everything that is stored about one message (its `story`) as a list of steps in order of time.
-pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Markup {
+pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Html {
     // `origin` is the event that the message came from.
     let mut items: Vec<_> = story
         .origin
@@ -184,7 +184,7 @@ fn attempts(visit: &Visit, attempts: &Attempts, trace: &Trace) -> Item {
     }
 }
 
-fn next_attempt(due: SystemTime) -> Markup {
+fn next_attempt(due: SystemTime) -> Html {
     html! { p { "Next attempt: " @if due > SystemTime::now() + Duration::from_secs(1) { (time(due)) } @else { "due now" } } }
 }
 

@@ -2,7 +2,7 @@
 
 use idem::Backend;
 use idem::outbox::{Entry, Filter, RANGES, State, Status};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::outbox::filter::{self, FIELDS};
@@ -61,7 +61,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 }
 
 /// Renders the outbox's key figures, and highlights those that indicate a problem.
-fn figures(status: Status) -> Markup {
+fn figures(status: Status) -> Html {
     let figure = |label: &str, value: u64| html! { div.alarm[value > 0] { dt { (label) } dd { (number(value)) } } };
     html! {
         dl.card.figures {
@@ -86,7 +86,7 @@ fn figures(status: Status) -> Markup {
 }
 
 /// Renders the keys whose first event blocks their later ones. Returns nothing on later pages and on unrelated tabs.
-async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status) -> Result<Markup, Problem> {
+async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status) -> Result<Html, Problem> {
     let is_elsewhere = matches!(visit.params.get("state"), Some("waiting" | "later" | "sent"));
     if status.held_keys == 0 || is_elsewhere || visit.params.get("after").is_some() {
         return Ok(html! {});
@@ -115,7 +115,7 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
 
 /// Renders the row for a key whose first event, `entry`, has failed. `behind` is the number of later events that wait
 /// for it, counted up to `MOST_BEHIND`.
-fn blocked_key(visit: &Visit, entry: &Entry, behind: u64) -> Markup {
+fn blocked_key(visit: &Visit, entry: &Entry, behind: u64) -> Html {
     let only = Params::single("position", entry.position);
     html! {
         li.concern {
@@ -138,7 +138,7 @@ fn blocked_key(visit: &Visit, entry: &Entry, behind: u64) -> Markup {
     }
 }
 
-fn filters(visit: &Visit, fields: &Params) -> Markup {
+fn filters(visit: &Visit, fields: &Params) -> Html {
     html! {
         form.filters action=(visit.url("/outbox")) {
             (hidden_fields(&fields.only(&["state"])))
@@ -150,7 +150,7 @@ fn filters(visit: &Visit, fields: &Params) -> Markup {
 }
 
 /// Explains why a page has no events.
-fn nothing(state: Option<State>, fields: &Params, total: u64) -> Markup {
+fn nothing(state: Option<State>, fields: &Params, total: u64) -> Html {
     if total > 0 {
         return empty(
             Tone::Info,
@@ -174,7 +174,7 @@ fn nothing(state: Option<State>, fields: &Params, total: u64) -> Markup {
 
 /// Renders one page of events as a form, with a checkbox for each, and buttons that act on the selected events or on
 /// all matches. `fields` has the current filter, and `state` is the current tab.
-fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry], total: u64) -> Markup {
+fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry], total: u64) -> Html {
     let is_sent = state == Some(State::Sent);
     let (path, verb) = if is_sent {
         ("/outbox/resend", "Resend")

@@ -2,7 +2,7 @@
 
 use idem::Backend;
 use idem::outbox::{Entry, State};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::pages::message::story;
@@ -60,7 +60,7 @@ pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, position
     Ok(Reply::Download(format!("event-{position}.bin"), payload))
 }
 
-fn actions(visit: &Visit, entry: &Entry) -> Markup {
+fn actions(visit: &Visit, entry: &Entry) -> Html {
     let only = Params::single("position", entry.position);
     html! {
         @if !visit.may_change() {}
@@ -73,7 +73,7 @@ fn actions(visit: &Visit, entry: &Entry) -> Markup {
     }
 }
 
-fn facts(visit: &Visit, entry: &Entry, consumers: &[&str]) -> Markup {
+fn facts(visit: &Visit, entry: &Entry, consumers: &[&str]) -> Html {
     let event = &entry.event;
     html! {
         section.card {

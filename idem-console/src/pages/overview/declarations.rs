@@ -1,14 +1,14 @@
 //! The overview's card that shows the handlers' settings as the database has recorded them, and the changes to those.
 
 use idem::declarations::{Change, Owner, Records, Summary};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::text::{count, visible};
 use crate::view::parts::{Tone, badge, name, prose, time};
 
 const NEWEST_CHANGES: usize = 20;
 
-pub(super) fn card(records: &Records) -> Markup {
+pub(super) fn card(records: &Records) -> Html {
     html! {
         @if !records.handlers.is_empty() || records.outbox.is_some() {
             details.card id="declarations" {
@@ -30,7 +30,7 @@ pub(super) fn card(records: &Records) -> Markup {
     }
 }
 
-fn handler(handler: &Summary) -> Markup {
+fn handler(handler: &Summary) -> Html {
     html! {
         li {
             div.main {
@@ -45,14 +45,14 @@ fn handler(handler: &Summary) -> Markup {
     }
 }
 
-fn owner(owner: &Owner) -> Markup {
+fn owner(owner: &Owner) -> Html {
     html! {
         span.faint.small { (name(&owner.namespace)) }
         @if !owner.is_confirmed { " " (badge(Tone::Plain, "owner not confirmed")) }
     }
 }
 
-fn change(change: &Change) -> Markup {
+fn change(change: &Change) -> Html {
     html! {
         li {
             div.main {

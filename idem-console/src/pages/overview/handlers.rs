@@ -7,7 +7,7 @@ use idem::failures::Backlog;
 use idem::inbox::{Group, State};
 use idem::operator::{Operator, Rate};
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 use sqlx::Pool;
 
 use crate::cache::Reading;
@@ -47,7 +47,7 @@ pub(super) fn card(
     replicas: Option<&Replicas>,
     inbox: &[Group],
     letters: &[Backlog],
-) -> Markup {
+) -> Html {
     html! {
         section.card id="rates" {
             div.head {
@@ -66,7 +66,7 @@ pub(super) fn card(
 
 /// Renders a row for each handler, in order of name. `replicas` has what the running processes report about themselves,
 /// and `inbox` counts the waiting messages.
-fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group], letters: &[Backlog]) -> Markup {
+fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group], letters: &[Backlog]) -> Html {
     // `rates` only has the handlers that have finished a message. Add those that live processes run, and those that
     // have messages in the inbox or dead letters, so that a handler which never succeeded is listed too.
     let mut handlers: BTreeSet<&String> = rates.iter().map(|rate| &rate.consumer).collect();
@@ -100,7 +100,7 @@ fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Gro
 
 /// Renders a chart of a handler's messages per minute, their totals, and how many of its
 /// messages wait in the inbox for a retry. `rate` is `None` for a handler without claims.
-fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group], letters: &[Backlog]) -> Markup {
+fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group], letters: &[Backlog]) -> Html {
     // `claims` has a count for each minute, the oldest first. `given_up` counts those whose messages were not processed.
     let idle = vec![0; MINUTES.into()];
     let claims = rate.map_or(&idle, |rate| &rate.claims);

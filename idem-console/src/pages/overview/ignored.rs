@@ -1,13 +1,13 @@
 //! The overview's card of ignored messages.
 
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::text::count;
 use crate::view::parts::name;
 
 /// Renders the card that lists the ignored types, added up over all processes. Renders nothing if there are none.
-pub(super) fn card(replicas: &Replicas) -> Markup {
+pub(super) fn card(replicas: &Replicas) -> Html {
     let types = replicas.ignored();
     html! {
         @if !types.is_empty() {

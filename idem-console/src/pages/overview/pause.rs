@@ -7,7 +7,7 @@ use idem::internal::HandlerSources;
 use idem::operator::Applied;
 use idem::operator::Disposition;
 use idem::replicas::{Address, PauseOptions, Replicas};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::loops::Loops;
@@ -221,7 +221,7 @@ fn done<DB: Backend>(app: &App<DB>, visit: &Visit, verb: &str, object: &str, app
 }
 
 /// Renders the button that pauses or resumes a consumer.
-pub(super) fn consumer_switch(visit: &Visit, replicas: &Replicas, address: &Address) -> Markup {
+pub(super) fn consumer_switch(visit: &Visit, replicas: &Replicas, address: &Address) -> Html {
     let mut pauses = replicas.pauses.iter();
     let is_paused = pauses.any(|pause| pause.address == *address && pause.handler.is_none());
     let target = Target::Consumer(address.clone(), None);
@@ -229,7 +229,7 @@ pub(super) fn consumer_switch(visit: &Visit, replicas: &Replicas, address: &Addr
 }
 
 /// Renders the button that pauses or resumes a handler on all its sources.
-pub(crate) fn handler_switch(visit: &Visit, service: &str, handler: &str, sources: &HandlerSources) -> Markup {
+pub(crate) fn handler_switch(visit: &Visit, service: &str, handler: &str, sources: &HandlerSources) -> Html {
     let paused = sources.paused.len();
     switch(
         visit,
@@ -240,7 +240,7 @@ pub(crate) fn handler_switch(visit: &Visit, service: &str, handler: &str, source
 }
 
 /// A target that is paused on only some of its sources gets both buttons.
-fn switch(visit: &Visit, target: &Target<'_>, paused: usize, sources: usize) -> Markup {
+fn switch(visit: &Visit, target: &Target<'_>, paused: usize, sources: usize) -> Html {
     let fields = target.fields();
     html! {
         @if paused == sources { (badge(Tone::Warn, "paused")) }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use idem::inbox::{Group, State};
 use idem::replicas::{Presence, Process, Replicas, Summary};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::pages::overview::pause::{consumer_switch, handler_switch};
 use crate::params::Params;
@@ -18,7 +18,7 @@ const UNFOLDED: usize = 8;
 
 /// Renders the card that lists each service's consumers and then its handlers, with their buttons to pause and resume.
 /// `inbox` counts the waiting messages, and is `None` if they could not be counted.
-pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Group]>) -> Markup {
+pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Group]>) -> Html {
     let summaries = replicas.consumers(inbox.unwrap_or_default());
     // Also list the pauses whose consumer or handler no longer runs, so that they can still be lifted.
     let orphans = replicas
@@ -52,7 +52,7 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Grou
 }
 
 /// Renders a consumer's processes, backlog and calls. `inbox` is `None` if the waiting messages could not be counted.
-fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option<&[Group]>) -> Markup {
+fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option<&[Group]>) -> Html {
     let address = &summary.address;
 
     // Counts this consumer's messages in the inbox: either those that are scheduled for later, or all others.
@@ -85,13 +85,13 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option
 }
 
 /// Renders each handler that runs or is paused in a service, whose consumers have these `summaries`.
-fn handlers(visit: &Visit, replicas: &Replicas, service: &str, summaries: &[&Summary]) -> Markup {
+fn handlers(visit: &Visit, replicas: &Replicas, service: &str, summaries: &[&Summary]) -> Html {
     let running: BTreeSet<&String> = summaries.iter().flat_map(|summary| summary.handlers.keys()).collect();
     let pauses = replicas.pauses.iter().filter(|pause| pause.address.service == service);
     let mut all: BTreeSet<&String> = pauses.filter_map(|pause| pause.handler.as_ref()).collect();
     all.extend(&running);
     if all.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
 
     // Marks a handler that only some processes have, as during a deploy.
@@ -119,7 +119,7 @@ fn handlers(visit: &Visit, replicas: &Replicas, service: &str, summaries: &[&Sum
 
 /// Renders the card that lists the services' processes. Those with a problem and a few healthy ones are shown at once,
 /// and the rest are collapsed.
-pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
+pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Html {
     // A process has a problem if it recently stopped reporting, or if one of its loops (`parts`) is stalled.
     let has_problem = |process: &&Process| {
         let mut parts = process.report.parts.iter();
@@ -157,7 +157,7 @@ pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
 }
 
 /// Renders a process's row, with its state and the reasons why any of its loops (`parts`) is stalled or waiting.
-fn process(visit: &Visit, process: &Process) -> Markup {
+fn process(visit: &Visit, process: &Process) -> Html {
     let report = &process.report;
     let (tone, label) = match process.presence {
         Presence::Running if report.parts.iter().any(|part| part.stall.is_some()) => (Tone::Bad, "stalled"),

@@ -1,12 +1,12 @@
 //! The card of schedules, with the last and the next tick of each.
 
 use idem::replicas::Schedule;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::text::from_milliseconds;
 use crate::view::parts::{name, time};
 
-pub(crate) fn card(schedules: &[Schedule]) -> Markup {
+pub(crate) fn card(schedules: &[Schedule]) -> Html {
     let tick = |at: u64| time(from_milliseconds(at.try_into().unwrap_or(i64::MAX)));
     html! {
         @if !schedules.is_empty() {

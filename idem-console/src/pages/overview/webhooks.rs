@@ -1,7 +1,7 @@
 //! The overview's card of webhook routes, with their requests by outcome.
 
 use idem::replicas::Replicas;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::summary::webhooks::routes;
 use crate::text::{duration, number};
@@ -9,7 +9,7 @@ use crate::view::parts::name;
 
 /// Renders the card that lists each webhook route with its requests by outcome, added up over all processes. Renders
 /// nothing if no route has had a request.
-pub(super) fn card(replicas: &Replicas) -> Markup {
+pub(super) fn card(replicas: &Replicas) -> Html {
     let routes = routes(replicas);
     html! {
         @if !routes.is_empty() {
