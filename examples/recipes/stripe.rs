@@ -36,7 +36,7 @@ async fn sync(tx: &mut Tx<Postgres>, id: MessageId, Json(event): Json<Value>, St
 fn subscriptions(pool: &sqlx::PgPool, stripe: Stripe, secret: &str) -> anyhow::Result<Service<Postgres, Stripe>> {
     let service = Service::new(pool, "shop")
         .state(stripe)
-        .webhook("/stripe", Webhook::stripe(secret)?.livemode(true)?.key("/data/object/id")?)
+        .webhook("/stripe", Webhook::stripe(secret)?.key("/data/object/id")?)
         .on("stripe:customer.subscription.*", sync)
         .ignore("stripe:#")
         .serve("0.0.0.0:8080", ());

@@ -10,7 +10,7 @@ use crate::check::batch::Batch;
 use crate::check::captures;
 use crate::check::variables::{self, Variable};
 use crate::handler::{Handler, Transaction};
-use crate::{normal_form, types};
+use crate::types;
 
 mod body;
 mod effects;

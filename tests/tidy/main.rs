@@ -7,6 +7,7 @@
 )]
 
 mod boundaries;
+mod checks;
 mod imports;
 mod layers;
 mod manual;

@@ -1,6 +1,7 @@
 //! The builder of a service.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,6 @@ use crate::inbox::Inbox;
 use crate::service::address::ListenAddress;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
-use crate::service::program::executable;
 use crate::service::quotas::Quotas;
 use crate::service::route_watch::RouteWatch;
 use crate::service::router::{IntoRouter, Router};
@@ -146,6 +146,13 @@ pub(super) enum Events {
     Nobody,
     Elsewhere,
     Relay(Arc<dyn AnyRelay>),
+}
+
+/// Returns the default name of a service's program.
+fn executable() -> String {
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let file = path.file_name().unwrap_or_default().to_string_lossy();
+    file.strip_suffix(".exe").unwrap_or(&file).to_owned()
 }
 
 impl<DB: Backend> Service<DB> {

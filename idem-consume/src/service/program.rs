@@ -1,7 +1,5 @@
 //! The name of the program that a process belongs to.
 
-use std::path::PathBuf;
-
 use idem::Backend;
 
 use crate::error::Error;
@@ -37,13 +35,6 @@ impl<DB: Backend, S> Service<DB, S> {
         self.settings.program = name.into();
         self
     }
-}
-
-/// Returns the default name.
-pub(super) fn executable() -> String {
-    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-    let file = path.file_name().unwrap_or_default().to_string_lossy();
-    file.strip_suffix(".exe").unwrap_or(&file).to_owned()
 }
 
 pub(super) fn check_name(name: &str) -> Result<&str, Error> {

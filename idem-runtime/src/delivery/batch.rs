@@ -11,7 +11,6 @@ use crate::message::time::Time;
 use crate::protocol::request::{BatchEntry, BatchRequest, Invalid, MessageRequest, Request};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
-use crate::verdict::received::Received;
 
 /// A batch of messages that are claimed in one statement and processed in one transaction.
 ///

@@ -14,7 +14,6 @@ use crate::message::version::{ClaimedVersion, InvalidVersion, Version};
 use crate::protocol::request::{Invalid, MessageRequest};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
-use crate::verdict::received::Received;
 
 /// A builder for the delivery of one message, with the same options as the `#[idempotent]` attribute.
 ///

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
-use crate::message::fingerprint::Digest;
 use crate::util::decode;
 use crate::verdict::moment::Moment;
 use crate::verdict::policy::Policy;

@@ -306,14 +306,14 @@ async fn p21_an_unsafe_change_starts_without_a_rebuild_once_an_operator_accepts_
 #[tokio::test(flavor = "multi_thread")]
 async fn p21_two_processes_that_run_different_handlers_of_one_binary_restart_without_warnings() {
     let mut shop = Shop::new("mail").await;
-    let mail = shop.start(AFTER);
+    let mail = shop.set("PROGRAM", "mail").start(AFTER);
     shop.deliver(0..5).await;
-    let track = shop.set("ROUTES", "track").start(AFTER);
+    let track = shop.set("PROGRAM", "track").set("ROUTES", "track").start(AFTER);
     shop.deliver(5..10).await;
     mail.stop();
     track.stop();
     for role in ["mail", "track"] {
-        let again = shop.set("ROUTES", role).start(AFTER);
+        let again = shop.set("PROGRAM", role).set("ROUTES", role).start(AFTER);
         assert!(!again.said.contains("[declaration]"), "{}", again.said);
         again.stop();
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use idem::declarations::{DeclareError, Records};
 use idem::doctor::{Finding, doctor_with};
+use idem::internal::{Member, Program, Source};
 use idem::operator::Actions;
+use idem::replicas::{self, Presence, Report};
 use idem::retention::Windows;
 use idem::{DeadLetters, Event, Pruner, idempotent};
 use idem_consume::service::{Harness, MessageId};
@@ -105,7 +107,7 @@ impl Walk {
 async fn each_warning_or_error_about_declarations_disappears_after_its_suggested_fix() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(2).await;
-    let start = async |program: &idem::internal::Program| match program.start(&pool).await {
+    let start = async |program: &Program| match program.start(&pool).await {
         Ok(started) => started.findings,
         Err(DeclareError::Refused(refusal)) => refusal.report.findings,
         Err(error) => panic!("{error:?}"),
@@ -215,13 +217,13 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     let task = Event::new("task", &());
     Inbox::new(&pool, "jobs").send(&mut tx, "2", task).await.unwrap();
     tx.commit().await.unwrap();
-    let web_process = |types| idem::internal::Program {
+    let web_process = |types| Program {
         consumes: false,
         ..jobs(types)
     };
     walk.expect(&start(&web_process("task")).await, "have different routes");
     assert_eq!(start(&web_process("job")).await, []);
-    let without_routes = |sender: &str| idem::internal::Program {
+    let without_routes = |sender: &str| Program {
         consumes: false,
         senders: [("jobs".to_owned(), [sender.to_owned()].into())].into(),
         ..service(&[])
@@ -250,5 +252,66 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     execute(&pool, "DROP TABLE idem_declarations").await;
     walk.expect(&start(&by_id).await, "none of them begins");
 
+    walk_the_findings_about_workers(&mut walk).await;
     assert_all(Suite::Declarations, &walk.0);
+}
+
+async fn walk_the_findings_about_workers(walk: &mut Walk) {
+    let fixture = Fixture::<Sqlite>::new().await;
+    let pool = fixture.pool(2).await;
+    let start = async |program: &Program| match program.start(&pool).await {
+        Ok(started) => started.findings,
+        Err(DeclareError::Refused(refusal)) => refusal.report.findings,
+        Err(error) => panic!("{error:?}"),
+    };
+    Inbox::new(&pool, "production").migrate().await.unwrap();
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let worker = |name: &str, sketch, has_inbox| {
+        let mut program = service(&[sketch]);
+        program.name = Some(name.to_owned());
+        program.sources = vec![Source {
+            address: program.routes.as_ref().unwrap()[0].1.address.clone(),
+            is_ordered: true,
+            has_inbox,
+            has_chosen: true,
+        }];
+        program
+    };
+    let report = async |has_inbox| {
+        let mut consumer = replicas::Consumer::default();
+        consumer.name = "orders".to_owned();
+        consumer.queue = "nats orders".to_owned();
+        consumer.has_inbox = has_inbox;
+        consumer.handlers.push(replicas::Handler::default());
+        consumer.handlers[0].consumer = "book".to_owned();
+        let mut report = Report::default();
+        report.program = Some("shop".to_owned());
+        report.is_declared = true;
+        let member = Member::new(&pool, "production", vec![consumer]);
+        member.report(Presence::Running, &report).await.unwrap();
+        // The row stays live however long the test takes.
+        execute(&pool, "UPDATE idem_processes SET seen_at = seen_at + 3600000").await;
+    };
+
+    assert_eq!(start(&worker("shop", handler("book"), false)).await, []);
+    report(false).await;
+    let mail = || handler("mail").on("shipped");
+    walk.expect(&start(&worker("shop", mail(), false)).await, "look like two roles");
+    assert_eq!(start(&worker("shop-mail", mail(), false)).await, []);
+
+    let with_inbox = worker("shop", handler("book"), true);
+    walk.expect(&start(&with_inbox).await, "stop all replicas");
+    execute(&pool, "DELETE FROM idem_processes").await;
+    assert_eq!(start(&with_inbox).await, []);
+
+    report(true).await;
+    let mut tx = pool.begin().await.unwrap();
+    let inbox = Inbox::new(&pool, "orders");
+    inbox.send(&mut tx, "1", Event::new("paid", &())).await.unwrap();
+    tx.commit().await.unwrap();
+    execute(&pool, "UPDATE idem_inbox SET handler = 'book'").await;
+    let at_broker = worker("shop", handler("book"), false);
+    walk.expect(&start(&at_broker).await, "would never be delivered");
+    execute(&pool, "DELETE FROM idem_inbox").await;
+    assert_eq!(start(&at_broker).await, []);
 }

@@ -151,3 +151,18 @@ async fn p18_a_router_does_not_see_the_waiting_messages_of_another_services_rout
     assert!(!findings().contains("`mails`"), "{}", findings());
     running.stop().await;
 }
+
+#[tokio::test]
+async fn p18_a_waiver_that_names_no_check_gets_a_warning() {
+    let world = World::new().await;
+    let running = Running::start(world.short_form().on("paid", book).waive("durabilty"));
+    let findings = || running.monitor.health().findings.concat();
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    assert!(
+        findings().contains(r#"`waive("durabilty")` does nothing"#),
+        "{}",
+        findings()
+    );
+    assert_eq!(findings().matches("does nothing").count(), 1);
+    running.stop().await;
+}

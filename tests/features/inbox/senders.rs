@@ -7,7 +7,7 @@ use idem::replicas::Replicas;
 use idem::{DeadLetters, Event};
 use idem_consume::service::Harness;
 use idem_consume::testing::InMemory;
-use idem_consume::{Id, Inbox, Service};
+use idem_consume::{Id, Service};
 use idem_tests::consuming::until;
 
 use super::webhook_edges::{SECRET, app, from_stripe, status, stripe, stripe_event};

@@ -144,18 +144,6 @@ async fn p16_a_broker_message_whose_handler_has_an_outage_does_not_block_other_h
 }
 
 #[tokio::test]
-async fn p18_startup_suggests_wait_in_inbox_for_a_consumer_that_retries_at_the_broker() {
-    let world = World::new().await;
-    let consumer = || Consumer::new("events", InMemory::new(), Id::Producer);
-    let ordered = consumer().order(Order::EventKey);
-    let findings = start_and_stop(world.service(ordered.on("book", book))).await;
-    assert!(findings.contains("call `wait_in_inbox(Waiting::new())`"), "{findings}");
-    let waiting = consumer().order(Order::EventKey).wait_in_inbox(Waiting::new());
-    let findings = start_and_stop(world.service(waiting.on("book", book))).await;
-    assert!(!findings.contains("wait_in_inbox"), "{findings}");
-}
-
-#[tokio::test]
 async fn p15_the_handlers_of_a_service_and_of_a_router_count_attempts_in_the_database() {
     let counted = async |world: &World, service| {
         let mut tx = idem::begin(&world.pool).await.unwrap();

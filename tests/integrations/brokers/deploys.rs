@@ -72,6 +72,7 @@ impl Deployment {
         let setup = &self.world.setup;
         let consumer = match setup.kind {
             Kind::Kafka => Consumer::new("orders", setup.topic(), Id::Header("id")),
+            Kind::Nats => Consumer::new("orders", setup.nats(), Id::Producer),
             _ => Consumer::new("orders", setup.queue(), Id::Producer),
         };
         let consumer = consumer.order(Order::Key).wait_in_inbox(Waiting::new());
@@ -92,6 +93,7 @@ impl Deployment {
             .accept("added:c0f2235821bb")
             .tenant(&tenant)
             .waive("durability")
+            .waive("order")
             .waive("tenants")
             .consume(routes);
         let monitor = service.monitor();

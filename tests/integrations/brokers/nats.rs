@@ -149,7 +149,9 @@ async fn p15_a_router_copies_a_dead_letter_to_the_broker_after_a_retry() {
     let world = World::new(Kind::Nats).await;
     let stream = idem_consume::nats::Stream::new(&world.setup.broker, "copied", "billing");
     let stream = stream.declare(["copied"]).copy_dead_letters("copied-dead");
-    let router = Consumer::new("copied", stream, Id::Position).on("copied", hopeless);
+    let router = Consumer::new("copied", stream, Id::Position)
+        .wait_at_broker()
+        .on("copied", hopeless);
     let service = idem_consume::Service::new(&world.pool, "consumers").consume(router);
     let service = service.tenant(&idem::Tenant::new(&world.setup.name).unwrap());
     let service = service.waive("durability").waive("shared-consumer").waive("tenants");

@@ -88,9 +88,15 @@ impl<DB: Backend> Endpoint<DB> {
             Check::Signed(scheme, _) => Some(scheme),
             Check::Custom(_) => None,
         };
-        let traffic = Traffic::register(inbox.pool(), inbox.name(), &webhook, move |headers| {
-            scheme.is_some_and(|scheme| scheme.require_signature(headers).is_ok())
-        });
+        let traffic = Traffic::register(
+            inbox.pool(),
+            inbox.name(),
+            webhook.sender_name(),
+            webhook.kind(),
+            webhook.max_bytes,
+            webhook.livemode,
+            move |headers| scheme.is_some_and(|scheme| scheme.require_signature(headers).is_ok()),
+        );
         for doubt in &webhook.doubts {
             let what = format!(
                 "a secret of the webhook `{}` {doubt}, so the sender's requests are likely to be refused",

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::health::finding::Finding;
-use crate::inbox::webhook::Webhook;
 use crate::log::{Limiter, announce, shown};
 
 pub(crate) const KEY: &str = "webhook-key";
@@ -117,17 +116,19 @@ impl Traffic {
     pub(super) fn register<DB: Backend>(
         pool: &Pool<DB>,
         inbox: &str,
-        webhook: &Webhook,
+        sender: Option<&str>,
+        kind: &str,
+        max_bytes: usize,
+        livemode: Option<bool>,
         has_signature: impl Fn(&HeaderMap) -> bool + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let sender = webhook.sender_name();
         let traffic = Arc::new(Self {
             inbox: inbox.to_owned(),
             sender: sender.map(str::to_owned),
-            max_bytes: webhook.max_bytes,
-            livemode: webhook.livemode,
+            max_bytes,
+            livemode,
             has_signature: Box::new(has_signature),
-            label: sender.unwrap_or(webhook.kind()).to_owned(),
+            label: sender.unwrap_or(kind).to_owned(),
             path: OnceLock::new(),
             state: Mutex::default(),
         });

@@ -71,6 +71,9 @@ pub(crate) async fn run(id: Id, route: fn(Consumer, &str) -> Routes) -> anyhow::
         "" => service.relay_elsewhere(),
         queue => service.publish_to(Inbox::new(&pool, queue)),
     };
+    if !setting("PROGRAM").is_empty() {
+        service = service.program(setting("PROGRAM"));
+    }
     for change in setting("ACCEPT").split_whitespace() {
         service = service.accept(change);
     }

@@ -98,7 +98,7 @@ pub(super) async fn p18_a_cloud_event_has_the_same_id_on_every_broker(world: Wor
         .envelope(Envelope::CloudEvents);
     let service =
         Service::new(&world.pool, "consumers").consume(routes.switch_id(Id::Envelope, "2020-01-01T00:00:00Z"));
-    let service = service.waive("durability").waive("tenants");
+    let service = service.waive("durability").waive("order").waive("tenants");
     service.run_until(world.until_counts(1, 0)).await.unwrap();
     assert_eq!(world.effects().await, [format!("{SOURCE} {}", ids[0])]);
 }

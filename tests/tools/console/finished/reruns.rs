@@ -264,6 +264,7 @@ async fn p13_a_rerun_leaves_out_or_refuses_what_it_cannot_repeat_safely() {
     broker.publish_to("paid", "direct", &[], "{}");
     let without_inbox = Consumer::new("orders", broker, Id::Producer)
         .order(Order::Key)
+        .wait_at_broker()
         .on("paid", book);
     let service = shop
         .keeping()
