@@ -38,6 +38,8 @@ pub struct Syntax {
     /// What precedes the statements of the [idle loops' poll](crate::features::background::poll), so that the planner uses
     /// the indexes.
     pub(crate) before_poll: &'static str,
+    /// What follows a condition in parentheses, to make it 1 or 0.
+    pub(crate) as_number: &'static str,
     /// Begins a transaction that only reads.
     #[cfg(feature = "effects")]
     pub(crate) begin_reading: &'static str,

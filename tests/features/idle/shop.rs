@@ -63,6 +63,8 @@ impl Shop {
         let monitor = away.monitor();
         let started = until("the job's start", async || monitor.health().is_healthy());
         away.run_until(started).await.unwrap();
+        shop.execute("UPDATE idem_processes SET seen_at = seen_at - 3600000")
+            .await;
 
         if let Some(wire) = WIRE {
             let proxy = Proxy::start(wire, &shop.fixture.url, Duration::ZERO).await;

@@ -27,6 +27,7 @@ impl Query for MySql {
         or_update: |_| "ON DUPLICATE KEY UPDATE".to_owned(),
         returning: |columns, table, row| format!("; SELECT {columns} FROM {table} WHERE {row} AND ROW_COUNT() > 0"),
         before_poll: "",
+        as_number: "",
         #[cfg(feature = "effects")]
         begin_reading: "START TRANSACTION READ ONLY",
         #[cfg(feature = "effects")]

@@ -30,6 +30,7 @@ impl Query for Postgres {
         // A queue's statistics are always out of date, so the planner would scan the table. Without `jit = off`, it would
         // then compile the scans that it cannot avoid.
         before_poll: "SET LOCAL enable_seqscan=off; SET LOCAL jit=off; ",
+        as_number: "::int",
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN READ ONLY",
         #[cfg(feature = "effects")]

@@ -27,6 +27,7 @@ impl Query for Sqlite {
         or_update: |key| format!("ON CONFLICT ({key}) DO UPDATE SET"),
         returning: |columns, _, _| format!("RETURNING {columns}"),
         before_poll: "",
+        as_number: "",
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN",
         #[cfg(feature = "effects")]

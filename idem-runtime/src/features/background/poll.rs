@@ -5,6 +5,7 @@
 //! its condition is true, but also if that statement fails or hangs. So errors are met, reported and retried where they
 //! always are.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -186,13 +187,15 @@ async fn evaluate<DB: Backend>(pool: &Pool<DB>, due: &[Waiter]) -> Option<Vec<bo
         return Some(Vec::new());
     }
     let mut writes = String::new();
-    let mut columns = Vec::new();
+    let mut conditions = BTreeSet::new();
     for Waiter { question, .. } in due {
         if let Some(write) = &question.write {
             let _ = write!(writes, "{write}; ");
         }
-        columns.push(format!("CASE WHEN {} THEN 1 END AS q", question.condition));
+        conditions.insert(&question.condition);
     }
+    let column = |condition| format!("({condition}){} AS q", DB::SYNTAX.as_number);
+    let columns: Vec<String> = conditions.iter().map(column).collect();
     let mode = if writes.is_empty() {
         Mode::ReadingPoll
     } else {
@@ -211,7 +214,11 @@ async fn evaluate<DB: Backend>(pool: &Pool<DB>, due: &[Waiter]) -> Option<Vec<bo
         timeout(FALLBACK, query).await.ok()?
     };
     let row = result.ok()?.rows.pop()?;
-    (0..due.len())
-        .map(|column| Some(row.number(column).ok()? != 0))
-        .collect()
+    let answer = |waiter: &Waiter| {
+        let column = conditions
+            .iter()
+            .position(|asked| **asked == waiter.question.condition)?;
+        Some(row.number(column).ok()? != 0)
+    };
+    due.iter().map(answer).collect()
 }
