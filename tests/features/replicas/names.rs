@@ -54,6 +54,22 @@ async fn p21_a_route_that_is_switched_on_needs_one_acceptance_for_both_direction
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p21_a_rollback_past_two_accepted_routes_needs_no_further_acceptance() {
+    let mut world = world_that_accepts_nothing().await;
+    let mut running = world.start("paid=first");
+    for routes in ["paid=first sent=second", "paid=first sent=second mailed=mail"] {
+        let [change] = offered(&world.refusal(&format!("{routes} check")), "accept")
+            .try_into()
+            .unwrap();
+        world.settings.push(("ACCEPT", change));
+        stop(std::mem::replace(&mut running, world.start(routes)));
+        world.actions().dismiss_processes(None).await.unwrap();
+    }
+    world.settings.push(("ACCEPT", String::new()));
+    world.start("paid=first");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p21_of_two_roles_that_start_at_the_same_time_one_is_refused() {
     let world = world_that_accepts_nothing().await;
     let mut roles = [world.spawn("paid=first"), world.spawn("paid=second")];

@@ -68,3 +68,18 @@ async fn p21_two_roles_of_one_executable_are_refused_at_their_upgrade_even_if_th
     let refusal = world.refusal("paid=second");
     assert!(refusal.contains("look like two roles"), "{refusal}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_two_programs_with_one_file_name_that_share_a_handler_are_refused_at_their_upgrade() {
+    const JOB: &str = "paid=first paid=second";
+    let world = world_that_accepts_nothing().await;
+    run_on_the_last_release(&world, JOB, &[]).await;
+    run_on_the_last_release(&world, "paid=first", &["second"]).await;
+    upgrade(&world).await;
+    stop(world.start("paid=first"));
+    // The service is another executable, which lacks the job's handler.
+    let update = r#"UPDATE idem_processes SET report = replace(report, '"unrouted"', '"unknown"')"#;
+    world.execute(update).await;
+    let refusal = world.refusal(JOB);
+    assert!(refusal.contains("`second` belonged to a second program"), "{refusal}");
+}

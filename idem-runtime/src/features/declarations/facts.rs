@@ -70,6 +70,8 @@ pub(super) struct Fleet {
     processes: BTreeMap<i64, Liveness>,
     /// What each process routes, also those that have ended.
     pub(super) workers: Vec<Worker>,
+    /// The handlers that workers of 0.1.9 have seen in another program.
+    pub(super) foreign_handlers: BTreeSet<String>,
     /// The `Consumer`s of those processes.
     pub(super) readers: Vec<Reader>,
     /// The consumer name and the address of each handler in processes that started without recording their
@@ -427,6 +429,10 @@ impl Fleet {
                 fleet.has_undeclared = true;
                 fleet.undeclared.extend(routed.iter().cloned());
             }
+            let foreign = process.report.evidence.foreign_routes.iter();
+            fleet
+                .foreign_handlers
+                .extend(foreign.map(|route| route.handler.clone()));
             fleet.workers.push(Worker {
                 role: Role {
                     program: process.report.program.clone(),

@@ -60,43 +60,60 @@ pub(crate) fn clashes(program: &Program, fleet: &Fleet, stored: &mut Snapshot) -
     let mut clashes = Vec::new();
     for other in workers.iter().filter(|other| other.role.program == own.program) {
         let is_unsafe = !is_restart && (other.is_running || is_upgrade);
-        clashes.extend(compare(&own, other, is_unsafe));
+        let foreign = is_upgrade.then_some(&fleet.foreign_handlers);
+        clashes.extend(compare(&own, other, foreign, is_unsafe).into_iter().flatten());
     }
     clashes
 }
 
-fn compare(own: &Role, other: &Worker, is_unsafe: bool) -> Option<Clash> {
+/// Returns a clash for each sign that the two are different roles. `foreign` has the handlers that an earlier release has seen in
+/// a second program.
+fn compare(own: &Role, other: &Worker, foreign: Option<&BTreeSet<String>>, is_unsafe: bool) -> Option<Vec<Clash>> {
     let program = own.program.as_ref()?;
     let ours = own.handlers_beside(&other.role);
     let theirs = other.role.handlers_beside(own);
     let own_name = format!("{program}-{}", ours.difference(&theirs).chain(&ours).next()?);
     let other_name = format!("{program}-{}", theirs.difference(&ours).chain(&theirs).next()?);
 
-    let (handlers, sign) = if ours.is_disjoint(&theirs) {
-        (&ours | &theirs, "they share no handler".to_owned())
+    // Each handler is accepted by itself, so that a rollback can skip versions.
+    let mut signs = Vec::new();
+    if ours.is_disjoint(&theirs) {
+        signs.push((&ours | &theirs, "they share no handler".to_owned()));
     } else {
-        let switched = &(&ours & &other.role.unrouted) | &(&theirs & &own.unrouted);
-        let sign = format!("both contain {}, but only one has a route to it", list(&switched));
-        (switched, sign)
-    };
-    let parts = ["roles"].into_iter().chain(handlers.iter().map(String::as_str));
-    Some(Clash {
-        change: change_name(handlers.first()?, parts),
-        description: format!(
-            "this worker (with {}) and another (with {}) read one source as the program `{program}`, and look like two roles: {sign}. \
-             They would count as versions of one program, so each would lose its messages while it is stopped",
-            list(&ours),
-            list(&theirs)
-        ),
-        remedy: format!(
-            "if both are meant to stay, give each role its own name: call `.program({own_name:?})` on this one's `Service`, and \
-             `.program({other_name:?})` on the other's. If you have rewritten a handler, or switched a route on or off, accept the \
-             change. Messages are then not kept for the old handler"
-        ),
-        lacking: &theirs - &ours,
-        is_unsafe,
-        is_running: other.is_running,
-    })
+        for handler in ours.symmetric_difference(&theirs) {
+            let sign = if own.unrouted.contains(handler) || other.role.unrouted.contains(handler) {
+                format!("both contain `{handler}`, but only one has a route to it")
+            } else if foreign.is_some_and(|foreign| foreign.contains(handler)) {
+                format!("before the upgrade, `{handler}` belonged to a second program")
+            } else {
+                continue;
+            };
+            signs.push((BTreeSet::from([handler.clone()]), sign));
+        }
+    }
+
+    let mut clashes = Vec::new();
+    for (handlers, sign) in signs {
+        let parts = ["roles"].into_iter().chain(handlers.iter().map(String::as_str));
+        clashes.push(Clash {
+            change: change_name(handlers.first()?, parts),
+            description: format!(
+                "this worker (with {}) and another (with {}) read one source as the program `{program}`, and look like two roles: {sign}. \
+                 They would count as versions of one program, so each would lose its messages while it is stopped",
+                list(&ours),
+                list(&theirs)
+            ),
+            remedy: format!(
+                "if both are meant to stay, give each role its own name: call `.program({own_name:?})` on this one's `Service`, and \
+                 `.program({other_name:?})` on the other's. If you have rewritten a handler, or switched a route on or off, accept the \
+                 change. Messages are then not kept for the old handler"
+            ),
+            lacking: &theirs - &ours,
+            is_unsafe,
+            is_running: other.is_running,
+        });
+    }
+    Some(clashes)
 }
 
 impl Role {
