@@ -17,6 +17,9 @@ use crate::service::lifecycle::Loops;
 use crate::service::program::check_name;
 use crate::service::router::Router;
 use crate::service::routes::queue;
+use crate::service::start::broker::check_orders;
+use crate::service::start::judge::Judge;
+use crate::service::waivers;
 
 const FAILED_START: &str = "the service failed to start";
 
@@ -44,7 +47,7 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Compares the service's handlers with what its database has recorded, as startup would, but starts nothing and writes
     /// nothing. A pipeline can use this to ask production before it deploys. It needs no right but SELECT. A web process's routes are
-    /// judged as a worker's would be.
+    /// judged as a worker's would be. It asks no broker, so it cannot see a broker's settings, such as a delivery limit.
     ///
     /// ```
     /// # async fn example(service: idem::service::Service<sqlx::Sqlite>) -> Result<(), idem::consumer::Error> {
@@ -64,7 +67,9 @@ impl<DB: Backend, S> Service<DB, S> {
     /// new database, which has none of idem's tables, passes with a warning.
     /// [`Error::Database`] if the database fails.
     pub fn check_declarations(&self) -> impl Future<Output = Result<Vec<Finding>, Error>> + Send + use<DB, S> {
-        let program = program(&self.routers, &self.settings);
+        let program = waivers::check(&self.settings.waived, &self.settings.monitor)
+            .and_then(|()| check_orders(&self.routers, &Judge::new(&self.settings)))
+            .and_then(|()| program(&self.routers, &self.settings));
         let pool = self.settings.pool.clone();
         async move {
             let checked = program?.check(&pool).await;

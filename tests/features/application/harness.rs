@@ -213,7 +213,8 @@ async fn p15_the_harness_runs_out_the_retries_of_an_unmarked_error_before_it_lis
 }
 
 #[idempotent(key = "id", consumer = "unmarked", attempts = 3, retain = "forever")]
-async fn fail_unmarked(_tx: &mut Tx<'_, Db>, id: MessageId) -> anyhow::Result<()> {
+async fn fail_unmarked(tx: &mut Tx<'_, Db>, id: MessageId) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(&mut **tx).await?;
     anyhow::bail!("503")
 }
 

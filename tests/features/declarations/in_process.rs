@@ -301,6 +301,10 @@ async fn walk_the_findings_about_workers(walk: &mut Walk) {
 
     let with_inbox = worker("shop", handler("book"), true);
     walk.expect(&start(&with_inbox).await, "stop all replicas");
+    let mut moved = with_inbox.clone();
+    moved.sources[0].address.queue = "nats ordered".to_owned();
+    moved.sources[0].has_chosen = false;
+    walk.expect(&start(&moved).await, "choose one of these");
     execute(&pool, "DELETE FROM idem_processes").await;
     assert_eq!(start(&with_inbox).await, []);
 

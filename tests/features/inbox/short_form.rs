@@ -8,7 +8,7 @@ use idem::error::Marked;
 use idem::inbox::State as Waits;
 use idem::operator::{Actions, LetterAction};
 use idem::{Event, Tx, idempotent};
-use idem_consume::inbox::{Waiting, Webhook};
+use idem_consume::inbox::Webhook;
 use idem_consume::service::{Harness, Json, MessageId, State};
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id, Inbox, Order, Service};

@@ -155,7 +155,7 @@ async fn p20_a_program_with_a_new_name_leaves_no_rows_behind() {
                 .await
                 .processes
                 .into_iter()
-                .flat_map(|process| process.program),
+                .filter_map(|process| process.program),
         )
     };
     assert_eq!(names().await, ["shop-1.2"]);

@@ -205,8 +205,8 @@ async fn p17_the_claims_of_0_1_9_make_their_rows_duplicates_and_no_others() {
     let test = Test::new().await;
     test.settle(routes(&test, true)).await;
     let id = format!("/debezium/postgresql/shop {ID}");
-    let first = idem::Delivery::of("rows", &id).fingerprint(&"bceda1ee1f372cc6c4283a79e76f86e4");
-    let second = idem::Delivery::of("rows", &format!("{id}#ffecfd529e4ad5d81f38f1a6702091bf"));
+    let first = idem::Delivery::of("rows", &id).fingerprint("bceda1ee1f372cc6c4283a79e76f86e4");
+    let second = idem::Delivery::of("rows", format!("{id}#ffecfd529e4ad5d81f38f1a6702091bf"));
     for delivery in [first, second] {
         let outcome = delivery.once(&test.pool, async |_| anyhow::Ok(())).await;
         assert!(outcome.unwrap().is_processed());

@@ -207,3 +207,19 @@ async fn p18_a_router_that_copies_its_dead_letters_has_to_say_where_its_messages
     check(consumer().wait_at_broker()).await.unwrap();
     check(consumer().wait_in_inbox(Waiting::new())).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p21_the_check_before_a_deploy_refuses_an_order_that_the_queue_cannot_keep_and_the_old_waiver() {
+    let Deployment { world, pool } = Deployment::new(Kind::Rabbit).await;
+    let service = || {
+        Service::new(&pool, "consumers")
+            .broker(world.setup.queue(), Id::Event)
+            .on("#", added)
+    };
+    let error = service().check_declarations().await.unwrap_err().to_string();
+    assert!(error.contains("single active consumer"), "{error}");
+    let waiving = service().waive("order").waive("wait-in-inbox");
+    let error = waiving.check_declarations().await.unwrap_err().to_string();
+    assert!(error.contains("`.wait_at_broker()`"), "{error}");
+    service().waive("order").check_declarations().await.unwrap();
+}

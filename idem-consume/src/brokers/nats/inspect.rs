@@ -82,7 +82,8 @@ fn too_few_deliveries(consumer: &consumer::Config) -> Option<Finding> {
     );
     let remedy = format!(
         "remove the limit with `nats consumer edit --max-deliver=-1`, and remove any call of `max_deliver`; or raise both to at least \
-         {DELIVERIES_FOR_ORDER}. If the order does not matter, call `.order(Order::Any)` on the `Consumer`"
+         {DELIVERIES_FOR_ORDER}. If the order does not matter, call `.order(Order::Any)` on the `Consumer`. In place of \
+         `broker`, use `broker_with` and a `Consumer` that is named `NAMESPACE-nats`"
     );
     Some(Finding::new(Severity::Error, "order", what, &remedy))
 }

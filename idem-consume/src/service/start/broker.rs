@@ -16,9 +16,9 @@ use crate::service::router::Router;
 use crate::service::start::judge::{Judge, at_start};
 
 /// Refuses an order that a router's queue cannot keep. This contacts no server, so nothing has been created yet.
-pub(in crate::service) fn check_orders<DB: Backend>(routers: &[Router<DB>], judge: &Judge) -> Result<(), Error> {
+pub(in crate::service) fn check_orders<DB: Backend, S>(routers: &[Router<DB, S>], judge: &Judge) -> Result<(), Error> {
     let find =
-        |router: &Router<DB>| unordered_queue(&router.routes.name, &router.routes.reader, &*router.consumer.broker);
+        |router: &Router<DB, S>| unordered_queue(&router.routes.name, &router.routes.reader, &*router.consumer.broker);
     let findings = routers.iter().filter_map(find).map(|mut finding| {
         finding.severity = Severity::Error;
         (finding.check, finding.severity, finding)

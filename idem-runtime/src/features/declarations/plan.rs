@@ -114,7 +114,7 @@ pub(super) fn plan(
     }
     for refused in inboxes::moves(program, facts) {
         decisions.has_lasting_refusal |= refused.is_lasting;
-        decisions.findings.push(refused.error);
+        decisions.findings.push(refused.finding);
     }
     for prefix in prefixes {
         decisions.decide_prefix(prefix, &comparison);

@@ -138,8 +138,8 @@ impl Program {
         if !self.consumes {
             return None;
         }
-        let routes = self.routes.iter().flatten();
-        let routed = routes.map(|(handler, route)| (handler.consumer.to_owned(), route.address.clone()));
+        let all = self.routes.iter().flatten();
+        let routed = all.map(|(handler, route)| (handler.consumer.to_owned(), route.address.clone()));
         Some(Role {
             program: Some(self.name.clone()?),
             routed: routed.collect(),

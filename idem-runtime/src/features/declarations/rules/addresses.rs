@@ -8,7 +8,7 @@ use crate::features::declarations::program::NewDeclaration;
 use crate::util::finding::Finding;
 
 const DRAIN_FIRST: &str = "keep the old name and queue until nothing is paused and the inbox is empty. If you accept \
-    the change, the pauses are carried over, but the waiting messages are not";
+    the change, the pauses are carried over, but the waiting messages only if the name stays";
 
 const OWN_CONSUMER: &str = "give each program's handler its own `consumer`, or each program its own schema; if both are the \
     same handler, accept the change";
