@@ -4,30 +4,38 @@
 //! It waits for the same copies as any other message, and also for one that misses a row. Unlike other messages, it waits
 //! before it is handed to its handlers, so that it can still be cancelled.
 
-use std::sync::Arc;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
+use futures_util::future::BoxFuture;
 use idem::Received;
-use idem::internal::TimerWait;
+use idem::internal::{Feed, TimerWait};
 
-use crate::brokers::TimerCheck;
+use crate::brokers::TimerRules;
 use crate::delivery::decide::{Lane, Precedence, timer_precedence};
 use crate::delivery::shared::ServiceParts;
 use crate::delivery::state::Standing;
 
-impl ServiceParts {
-    /// Returns `None` without an inbox, where no message waits as a copy.
-    pub(crate) fn timer_check(&self) -> Option<TimerCheck> {
-        self.inbox.as_ref()?;
-        let service = self.clone();
-        Some(Arc::new(move |timer, key| {
-            let service = service.clone();
-            Box::pin(async move { service.wait_of_timer(&timer, &key).await })
-        }))
+impl TimerRules for ServiceParts {
+    fn wait<'a>(&'a self, timer: &'a Received, key: &'a [u8]) -> BoxFuture<'a, Result<Option<TimerWait>, String>> {
+        Box::pin(self.wait_of_timer(timer, key))
     }
 
+    fn standings(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(self.replicas.handlers())
+    }
+
+    fn feed(&self) -> Option<&Feed> {
+        self.feed.as_ref()
+    }
+}
+
+impl ServiceParts {
     /// Finds a lane of copies that holds up this timer. It prefers one whose first copy misses a row, because the timer then
     /// has to let later messages pass.
     pub(crate) async fn wait_of_timer(&self, timer: &Received, key: &[u8]) -> Result<Option<TimerWait>, String> {
+        if self.inbox.is_none() {
+            return Ok(None);
+        }
         let standings = self.replicas.handlers();
         let mut lanes = self.lanes(&standings, key, timer).await?;
         if lanes.is_empty() {

@@ -4,22 +4,22 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
-use idem::internal::{Taken, TimerGate, TimerWait};
+use idem::internal::{Feed, Taken, TimerGate, TimerWait};
 
-use crate::brokers::TimerCheck;
+use crate::brokers::TimerRules;
 use crate::health::status::Status;
 use crate::inbox::order::with_topic;
 
 pub(super) struct ServiceGate {
-    pub(super) check: TimerCheck,
+    pub(super) rules: Arc<dyn TimerRules>,
     pub(super) status: Arc<Status>,
 }
 
 impl ServiceGate {
     async fn wait(&self, timer: &Taken) -> Result<Option<TimerWait>, String> {
-        let key = timer.key().unwrap_or_default().to_vec();
-        let wait = (self.check)(with_topic(timer.clone()), key);
-        wait.await.inspect_err(|error| self.status.report_text(error.clone()))
+        let message = with_topic(timer.clone());
+        let wait = self.rules.wait(&message, timer.key().unwrap_or_default()).await;
+        wait.inspect_err(|error| self.status.report_text(error.clone()))
     }
 }
 
@@ -27,6 +27,14 @@ impl TimerGate for ServiceGate {
     fn waits<'a>(&'a self, timers: &'a [Taken]) -> BoxFuture<'a, Vec<Result<Option<TimerWait>, String>>> {
         // Lookups that are made together share a statement.
         Box::pin(join_all(timers.iter().map(|timer| self.wait(timer))))
+    }
+
+    fn standings(&self) -> u64 {
+        self.rules.standings()
+    }
+
+    fn feed(&self) -> Option<&Feed> {
+        self.rules.feed()
     }
 }
 

@@ -155,6 +155,16 @@ fn executable() -> String {
     file.strip_suffix(".exe").unwrap_or(&file).to_owned()
 }
 
+impl Events {
+    /// Returns `None` unless this service's relay sends events to an inbox.
+    pub(super) fn feed(&self) -> Option<idem::internal::Feed> {
+        let Self::Relay(relay) = self else { return None };
+        relay.inbox()?;
+        let relay = Arc::clone(relay);
+        Some(Arc::new(move |inbox, topic| relay.feeds(inbox, topic)))
+    }
+}
+
 impl<DB: Backend> Service<DB> {
     /// Creates a service on this pool. The namespace names the deployment, such as `shop-production`, and goes into the
     /// keys of effects: see [`set_namespace`](idem::effects::set_namespace).
@@ -529,8 +539,8 @@ pub(super) trait AnyRelay: Send + Sync {
     fn check_leases(&self, check: LeaseCheck);
     fn is_in_memory(&self) -> bool;
     fn check_settings(&self) -> Result<(), idem::Error>;
-    #[cfg(feature = "webhooks")]
     fn inbox(&self) -> Option<&str>;
+    fn feeds(&self, inbox: &str, topic: &str) -> bool;
     /// Returns the same relay, set to keep the events that it sent in the outbox, where the harness reads them. Returns
     /// `None` if the `Arc` has another owner.
     #[cfg(feature = "testing")]
@@ -566,9 +576,12 @@ impl<DB: Backend, P: Publisher + 'static> AnyRelay for Relay<DB, P> {
         self.publisher().check_settings().map_err(idem::Error::Publisher)
     }
 
-    #[cfg(feature = "webhooks")]
     fn inbox(&self) -> Option<&str> {
         self.publisher().inbox()
+    }
+
+    fn feeds(&self, inbox: &str, topic: &str) -> bool {
+        self.publisher().feeds(inbox, topic)
     }
 
     #[cfg(feature = "testing")]

@@ -36,6 +36,8 @@ pub struct InboxSql {
     pub(crate) has_id: fn(ids: &[i64]) -> String,
     /// Writes a lane as a column of a derived table, which is then compared with the indexed column.
     pub(crate) lane: fn(lane: i64) -> String,
+    /// Builds the condition that a row's encoded headers contain this text, which needs no escapes.
+    pub(crate) headers_contain: fn(text: &str) -> String,
     /// Makes a SELECT pass over locked rows.
     pub(crate) skip_locked: &'static str,
     /// Updates those of the rows that are not locked. It touches no other row.

@@ -185,10 +185,11 @@ pub const INBOX_TABLE: SideTable = SideTable {
         ("attempt", Type::Number, REQUIRED),
         ("owner", Type::Number, ZERO),
         // When the row is due or, if it has an owner, when the owner's lease ends. Null while the row waits behind an
-        // earlier row with the same `lane`.
+        // earlier row with the same `lane`, and -1 while a delayed message waits for a copy with its key.
         ("due_at", Type::Number, OPTIONAL),
         ("sent_at", Type::Number, REQUIRED),
-        // When the row was written or, if its sender has delayed it, when it becomes due.
+        // When the row was written or, if its sender has delayed it, when it becomes due. For an event with a key, that is
+        // its time in the outbox.
         ("waits_from", Type::Number, REQUIRED),
         ("size", Type::Number, REQUIRED),
         ("error", Type::Text, OPTIONAL),

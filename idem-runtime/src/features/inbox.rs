@@ -14,6 +14,7 @@ pub(crate) mod obstacles;
 pub(crate) mod order;
 pub(crate) mod queue;
 mod ranges;
+mod rank;
 pub(crate) mod readers;
 pub(crate) mod row;
 mod search;
@@ -23,7 +24,7 @@ mod statements;
 mod store;
 pub(crate) mod subscription;
 pub(crate) mod ticks;
-pub(crate) mod timer_gate;
+pub(crate) mod timers;
 pub(crate) mod type_search;
 pub(crate) mod wait;
 

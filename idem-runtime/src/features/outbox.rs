@@ -15,6 +15,7 @@ mod relay;
 pub(crate) mod status;
 pub(crate) mod table;
 pub(crate) mod telemetry;
+pub(crate) mod unsent;
 
 pub use crate::event::id::EventId;
 pub use crate::event::wakeup::wake;

@@ -10,6 +10,7 @@ use crate::backend::letters::span;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::features::inbox::timers::HELD;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::{autonomous, stores};
 
@@ -36,11 +37,12 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
     let mut selects = vec!["SELECT 0, 0 FROM idem_dead_letters WHERE state = 'replay'".to_owned()];
     if !queues.is_empty() {
         // Select the inbox's messages, except those that wait for another message: for an earlier one with the same
-        // ordering key, or for one whose outage paused their handler.
+        // ordering key, which may be a copy, or for one whose outage paused their handler.
         selects.push(format!(
             "SELECT CASE WHEN owner = 0 THEN coalesce(due_at - {now}, 0) ELSE 0 END, \
                CASE WHEN state = 'delayed' THEN 0 ELSE 1 END FROM idem_inbox AS i WHERE {} \
              AND (lane IS NULL OR id = (SELECT h.id FROM idem_inbox AS h WHERE h.lane = i.lane ORDER BY h.is_fresh, h.id LIMIT 1)) \
+             AND (coalesce(due_at, 0) <> {HELD} OR NOT EXISTS (SELECT 1 FROM idem_inbox AS c WHERE c.queue = i.queue AND c.handler > '')) \
              AND (state <> 'outage' OR owner <> 0 OR due_at > {now} OR NOT EXISTS (SELECT 1 FROM idem_inbox AS p \
                WHERE p.queue = i.queue AND p.handler = i.handler AND p.id <> i.id AND p.state = 'outage' \
                  AND p.owner = 0 AND p.due_at > {now}))",
@@ -93,7 +95,10 @@ pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(),
     ];
     let milliseconds = time.as_nanos().div_ceil(1_000_000);
     let updates = TIMES.map(|(table, columns)| {
-        let moved = columns.iter().map(|name| format!("{name} = {name} - {milliseconds}"));
+        // A time stops at 1970, because earlier ones have a meaning of their own.
+        let moved = columns.iter().map(|name| {
+            format!("{name} = CASE WHEN {name} < 0 THEN {name} WHEN {name} < {milliseconds} THEN 0 ELSE {name} - {milliseconds} END")
+        });
         format!("UPDATE {table} SET {}", moved.collect::<Vec<_>>().join(", "))
     });
     autonomous::run_on(pool, &updates.join("; ")).await.map(drop)

@@ -27,6 +27,7 @@ impl InboxQueries for sqlx::MySql {
         },
         has_id: |ids| one_of("id", ids),
         lane: |lane| lane.to_string(),
+        headers_contain: |text| format!("instr(headers, _binary'{text}') > 0"),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| {
             format!("{ALLOW} UPDATE {} SET {assignments} WHERE i.size >= 0", unlocked(rows))

@@ -29,6 +29,7 @@ impl InboxQueries for sqlx::Postgres {
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id,
         lane: |lane| lane.to_string(),
+        headers_contain: |text| format!("position('{text}'::bytea IN headers) > 0"),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| change_unlocked(&format!("UPDATE idem_inbox SET {assignments}"), rows),
         delete_unlocked: |rows| change_unlocked("DELETE FROM idem_inbox", rows),

@@ -13,6 +13,7 @@ impl InboxQueries for sqlx::Sqlite {
         has_id: |ids| one_of("id", ids),
         // Without the cast's affinity, SQLite sorts all rows of the lane to find its first.
         lane: |lane| format!("CAST({lane} AS integer)"),
+        headers_contain: |text| format!("instr(headers, CAST('{text}' AS blob)) > 0"),
         skip_locked: "",
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
         delete_unlocked: delete,

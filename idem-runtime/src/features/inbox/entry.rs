@@ -13,6 +13,7 @@ use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
 use crate::features::inbox::ranges;
 use crate::features::inbox::statements::{MOST_IDS, numbers, read, run, run_by_index};
+use crate::features::inbox::timers::HELD;
 use crate::message::tombstone::time_of;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::copies::holder;
@@ -83,7 +84,7 @@ impl State {
     fn expression(sql: &Syntax) -> String {
         format!(
             "CASE WHEN {} THEN 'postdated' \
-             WHEN due_at IS NULL THEN 'behind' WHEN due_at > {now} THEN \
+             WHEN due_at IS NULL OR due_at = {HELD} THEN 'behind' WHEN due_at > {now} THEN \
                CASE WHEN owner <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
              WHEN state = 'outage' THEN state ELSE 'ready' END",
             Self::is_postdated(sql),
@@ -163,7 +164,7 @@ impl Entry {
 
     pub(crate) fn select(sql: &Syntax, filter: &Filter, limit: usize) -> String {
         format!(
-            "SELECT id, queue, handler, message_id, topic, {}, attempt, due_at, error FROM idem_inbox WHERE {} \
+            "SELECT id, queue, handler, message_id, topic, {}, attempt, nullif(due_at, {HELD}), error FROM idem_inbox WHERE {} \
              ORDER BY id LIMIT {}",
             State::expression(sql),
             filter.condition(sql),
@@ -231,7 +232,7 @@ impl Group {
     pub(super) fn select_from(sql: &Syntax, table: &str, is_cut: &str, condition: &str) -> String {
         let now = sql.now;
         format!(
-            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at), max(is_cut), \
+            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(nullif(due_at, {HELD})), max(is_cut), \
                max(CASE WHEN state = 'snoozed' THEN 1 ELSE 0 END) \
              FROM (SELECT queue, handler, state, waits_from, due_at, {is_cut} AS is_cut, {} AS present \
                FROM {table} WHERE {condition}) AS i \

@@ -2,6 +2,7 @@
 
 use crate::backend::Backend;
 use crate::backend::inbox::names;
+use crate::features::inbox::timers::HELD;
 
 /// Finds each pair of a queue and a handler that has rows, and returns the conditions for their rows.
 pub(super) async fn handlers<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Vec<String>> {
@@ -17,7 +18,7 @@ pub(super) async fn handlers<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
 }
 
 /// Returns a subquery with the first rows that meet the condition `rows`, up to `limit` of each kind: rows without a
-/// due time, rows that are due, and rows that are not due yet. The column `is_cut` is 1 for a kind that reached the
+/// due time, held timers, rows that are due, and rows that are not due yet. The column `is_cut` is 1 for a kind that reached the
 /// limit.
 pub(super) fn first_rows<DB: Backend>(rows: &str, limit: u32) -> String {
     // Read the clock in a subquery, because PostgreSQL does not use an index for a direct comparison with
@@ -25,7 +26,8 @@ pub(super) fn first_rows<DB: Backend>(rows: &str, limit: u32) -> String {
     let now = format!("(SELECT {})", DB::SYNTAX.now);
     let ranges = [
         format!("due_at IS NULL ORDER BY {}", DB::INBOX.order_of_sleepers),
-        format!("due_at <= {now} ORDER BY due_at, id"),
+        format!("due_at = {HELD} ORDER BY due_at, id"),
+        format!("due_at > {HELD} AND due_at <= {now} ORDER BY due_at, id"),
         format!("due_at > {now} ORDER BY due_at, id"),
     ];
     let selects = ranges.map(|range| {

@@ -9,6 +9,7 @@ use crate::error::letter::MAX_LETTER_BYTES;
 use crate::event::draft::{Event, label};
 use crate::event::id::key_hash;
 use crate::features::inbox::entry::State;
+use crate::features::inbox::rank::FRESH;
 use crate::features::inbox::wait::{LONGEST, Wait};
 use crate::features::outbox::Outgoing;
 use crate::message::invalid_event::InvalidEvent;
@@ -53,6 +54,8 @@ pub struct NewRow {
     /// Whether the message has already waited in an inbox. If so, this row's waiting time counts from when the message
     /// was sent.
     has_waited: bool,
+    /// For an event with a key, when it was published or became due in the outbox. That decides whether it precedes a timer.
+    published_at: Option<i64>,
 }
 
 #[derive(Debug, Clone)]
@@ -124,7 +127,10 @@ impl NewRow {
     /// A message for an event from the outbox.
     #[must_use]
     pub fn of_event(queue: &str, event: &Outgoing) -> Self {
-        Self::marked(queue, event, None)
+        Self {
+            published_at: event.key().and(event.time()),
+            ..Self::marked(queue, event, None)
+        }
     }
 
     fn marked(queue: &str, event: &Outgoing, mark: Option<(&str, &str)>) -> Self {
@@ -140,13 +146,14 @@ impl NewRow {
             lane: event.key().map(|key| lane(queue, "", key.as_bytes())),
             headers: encode_headers(&headers),
             payload: event.payload().to_vec(),
-            timing: if event.is_delayed && event.key().is_some() {
+            timing: if event.not_before.is_some() && event.key().is_some() {
                 Timing::DueTimer
             } else {
                 Timing::Now
             },
             owner: 0,
             has_waited: false,
+            published_at: None,
         }
     }
 
@@ -165,6 +172,7 @@ impl NewRow {
             timing: Timing::After(wait, sent),
             owner: 0,
             has_waited: false,
+            published_at: None,
         }
     }
 
@@ -229,6 +237,7 @@ impl NewRow {
 
         // The server sets up each expression again for each execution, so the usual messages get a shorter statement.
         let are_due = rows.iter().all(|row| matches!(row.timing, Timing::Now));
+        let has_events = rows.iter().any(|row| row.published_at.is_some());
         let columns = |_, row: &[String]| {
             let [queue, id, topic, lane, size, headers, payload, wait @ ..] = row else {
                 return String::new();
@@ -246,25 +255,35 @@ impl NewRow {
                 after,
             ] = wait
             else {
+                let waits_from = match wait {
+                    [since] => &format!("CASE WHEN {since} < {sent_at} THEN {since} ELSE {sent_at} END"),
+                    _ => sent_at,
+                };
                 return format!(
-                    "{VERSION}, {queue}, '', {id}, {topic}, {lane}, 1, 0, '{ready}', 1, 0, NULL, {now}, {sent_at}, \
+                    "{VERSION}, {queue}, '', {id}, {topic}, {lane}, {FRESH}, 0, '{ready}', 1, 0, NULL, {now}, {waits_from}, \
                      {sent_at}, {size}, {headers}, {payload}"
                 );
             };
             // A time in the past means now.
             let start = format!("CASE WHEN {now} < {at} THEN {at} ELSE {now} END");
             format!(
-                "{VERSION}, {queue}, {handler}, {id}, {topic}, {lane}, 1, {owner}, {state}, {attempt}, {is_redelivered}, \
+                "{VERSION}, {queue}, {handler}, {id}, {topic}, {lane}, {FRESH}, {owner}, {state}, {attempt}, {is_redelivered}, \
                  {error}, coalesce({sent}, {start}), CASE WHEN {since} < {now} THEN {since} ELSE {start} END, \
                  {start} + {after}, {size}, {headers}, {payload}"
             )
         };
-        let rows = rows.into_iter().map(|row| row.into_values(queue, !are_due));
+        let rows = rows.into_iter().map(|row| {
+            let wait = match (are_due, has_events) {
+                (true, false) => Vec::new(),
+                (true, true) => vec![Value::Number(row.published_at)],
+                (false, _) => row.wait_values(),
+            };
+            row.into_values(queue, wait)
+        });
         (sql.insert)(&into, rows.collect(), &columns)
     }
 
-    fn into_values(self, queue: &str, with_wait: bool) -> Vec<Value> {
-        let wait = if with_wait { self.wait_values() } else { Vec::new() };
+    fn into_values(self, queue: &str, wait: Vec<Value>) -> Vec<Value> {
         let mut values = vec![
             Value::key(queue),
             Value::key(&*self.id),
@@ -300,7 +319,7 @@ impl NewRow {
             Value::number(at),
             Value::Number(sent),
             // If the message has already waited in an inbox, its wait counts from when it was sent.
-            Value::Number(sent.filter(|_| self.has_waited)),
+            Value::Number(sent.filter(|_| self.has_waited).or(self.published_at)),
             Value::number(wait.map_or(0, |wait| wait.after.min(LONGEST).as_millis())),
         ]
     }
@@ -324,6 +343,8 @@ pub struct Taken {
     pub attempt: u32,
     /// Whether a handler may have been called for it before.
     pub is_redelivered: bool,
+    /// Whether it is a delayed message that has its place in its key's order.
+    pub is_timer: bool,
     /// When the message was sent or, if it was delayed, when it became due.
     pub sent: SystemTime,
     /// The headers.
@@ -334,7 +355,7 @@ pub struct Taken {
 
 impl Taken {
     /// The columns that [`read`](Self::read) expects before the payload.
-    pub(super) const COLUMNS: &str = "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers";
+    pub(super) const COLUMNS: &str = "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers, state";
 
     /// The message's ordering key.
     #[must_use]
@@ -350,9 +371,10 @@ impl Taken {
             topic: row.text(3)?,
             attempt: row.count(4)?,
             is_redelivered: row.number(5)? != 0,
+            is_timer: row.text(8)? == State::Behind.name() && row.text(1)?.is_empty(),
             sent: time_of(row.number(6)?),
             headers: decode_headers(&row.optional_bytes(7)?.unwrap_or_default()).0,
-            payload: row.optional_bytes(8)?.unwrap_or_default(),
+            payload: row.optional_bytes(9)?.unwrap_or_default(),
         })
     }
 }

@@ -8,8 +8,10 @@ use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
 use crate::backend::script::Script;
 use crate::backend::statement::Statement;
+use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
+use crate::features::inbox::rank::{IS_UNTAKEN, YIELDING};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
@@ -104,9 +106,18 @@ pub(super) fn on_first_row(expression: &str) -> String {
 /// The id of a lane's first row if that row *sleeps*, which means that it has no due time. Otherwise `NULL`.
 pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
 
-/// Like [`SLEEPER`], but also finds a timer, which may have been postponed to wait for a copy.
-pub(super) const SLEEPER_OR_TIMER: &str =
-    "CASE WHEN h.due_at IS NULL OR (h.state = 'behind' AND h.is_fresh > 0 AND h.handler = '') THEN h.id END";
+/// Like [`SLEEPER`], but also finds a timer, which may be held for a copy.
+pub(super) fn sleeper_or_timer() -> String {
+    format!("CASE WHEN h.due_at IS NULL OR ({IS_UNTAKEN}) THEN h.id END")
+}
+
+/// Returns the query for the ids of the timers in these lanes that let later messages pass.
+pub(super) fn yielding_timers(lanes: impl IntoIterator<Item = i64>) -> String {
+    format!(
+        "SELECT id FROM idem_inbox /*!50720 FORCE INDEX (idem_inbox_lane) */ WHERE {} AND is_fresh = {YIELDING}",
+        one_of("lane", lanes)
+    )
+}
 
 /// Returns queries with one row for each of these lanes (per-key queues), which holds this expression evaluated on the
 /// lane's first row.

@@ -20,8 +20,8 @@ pub struct Outgoing {
     /// `None` if someone has written anything but a JSON object of texts into the column.
     pub(super) headers: Option<Headers>,
     pub(super) published_at: i64,
-    /// Whether the outbox has held the event back until its `not_before`.
-    pub(crate) is_delayed: bool,
+    /// The time until which the outbox has held the event back.
+    pub(crate) not_before: Option<i64>,
     cloud_events: Vec<(&'static str, String)>,
 }
 
@@ -46,7 +46,7 @@ impl Outgoing {
             payload: row.optional_bytes(at + 4)?.unwrap_or_default(),
             headers: serde_json::from_str(&row.text(at + 5)?).ok(),
             published_at: row.number(at + 6)?,
-            is_delayed: false,
+            not_before: None,
             cloud_events: Vec::new(),
         })
     }
@@ -61,9 +61,15 @@ impl Outgoing {
             payload: row.payload,
             headers: serde_json::from_str(&row.headers).ok(),
             published_at: 0,
-            is_delayed: false,
+            not_before: None,
             cloud_events: Vec::new(),
         }
+    }
+
+    /// When the event was published or, if it was delayed, became due. `None` if it is not from the outbox.
+    pub(crate) fn time(&self) -> Option<i64> {
+        let time = self.not_before.unwrap_or(0).max(self.published_at);
+        (self.published_at > 0).then_some(time)
     }
 
     /// The event's [id](crate::outbox::EventId), which is the same however often it is sent.

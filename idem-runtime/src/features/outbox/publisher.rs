@@ -64,6 +64,12 @@ pub trait Publisher: Send + Sync {
     fn inbox(&self) -> Option<&str> {
         None
     }
+
+    /// Whether the inbox with this name gets the events with this topic.
+    #[doc(hidden)]
+    fn feeds(&self, inbox: &str, _topic: &str) -> bool {
+        self.inbox() == Some(inbox)
+    }
 }
 
 impl<P: Publisher> Publisher for &P {
@@ -86,6 +92,10 @@ impl<P: Publisher> Publisher for &P {
     fn inbox(&self) -> Option<&str> {
         P::inbox(self)
     }
+
+    fn feeds(&self, inbox: &str, topic: &str) -> bool {
+        P::feeds(self, inbox, topic)
+    }
 }
 
 impl<P: Publisher> Publisher for Arc<P> {
@@ -107,6 +117,10 @@ impl<P: Publisher> Publisher for Arc<P> {
 
     fn inbox(&self) -> Option<&str> {
         P::inbox(self)
+    }
+
+    fn feeds(&self, inbox: &str, topic: &str) -> bool {
+        P::feeds(self, inbox, topic)
     }
 }
 
@@ -134,6 +148,10 @@ impl<A: Publisher, B: Publisher> Publisher for (A, B) {
 
     fn inbox(&self) -> Option<&str> {
         self.0.inbox().or(self.1.inbox())
+    }
+
+    fn feeds(&self, inbox: &str, topic: &str) -> bool {
+        self.0.feeds(inbox, topic) || self.1.feeds(inbox, topic)
     }
 }
 

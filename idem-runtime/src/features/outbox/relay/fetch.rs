@@ -135,7 +135,7 @@ fn read(row: &dyn Row) -> sqlx::Result<(QueuedEvent, Option<Fate>)> {
     let not_before = row.optional_number(3)?;
     let retried_at = row.optional_number(6)?;
     let mut event = Outgoing::read(row, 10)?;
-    event.is_delayed = not_before.is_some();
+    event.not_before = not_before;
 
     // `retried_at` is only set if the position has a row in `idem_outbox_blocks`. If there is such a row but no event,
     // the event was deleted.

@@ -10,6 +10,7 @@ use crate::error::step::Step;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::{Recorder, Subject};
 use crate::features::inbox::announcements::wake;
+use crate::features::inbox::timers::wake_timers_behind;
 use crate::features::inbox::{Entry, Filter, State};
 use crate::features::replicas::Replicas;
 use crate::operating::operator::actions::Actions;
@@ -246,7 +247,10 @@ async fn change<DB: Backend>(
             ),
             Action::RunMessage,
         ),
-        InboxAction::Drop => (format!("DELETE FROM idem_inbox WHERE {rows}"), Action::DropMessage),
+        InboxAction::Drop => {
+            wake_timers_behind::<DB>(conn, &rows).await?;
+            (format!("DELETE FROM idem_inbox WHERE {rows}"), Action::DropMessage)
+        }
     };
     DB::query(conn, statement).await?;
 
