@@ -119,7 +119,7 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// Like [`rate_of`](Self::rate_of), for all processes together. No period has more starts than `calls`, however many
+    /// Like [`rate_of`](Self::rate_of), for all processes together. Calls are admitted at this rate, however many
     /// replicas run or restart, and one of them can use the whole rate if the others are idle. Functions with the same
     /// `consumer` share one rate, if each has this setting.
     ///
@@ -142,9 +142,9 @@ impl<DB: Backend, S> Service<DB, S> {
     /// The processes take turns of up to a second, through a row in `idem_leases`. A call that waits holds no connection and no
     /// slot, and an idle handler sends nothing. While the database cannot be asked, no call starts, and the service is unhealthy.
     ///
-    /// Calls take different times to reach a provider, so they are spread over a period that is 4% longer, by at most a second. A
-    /// longer delay after a call has started, such as a stalled database, can still bring several to the provider at once. Handle
-    /// its refusals too.
+    /// Calls take different times to reach a provider, so they are spread over a period that is 4% longer, by at most a second. A call is
+    /// admitted before it claims its key. So after the database has stalled, the bodies of all calls that were admitted meanwhile
+    /// begin at once, up to the handler's [limit](Self::limit_of). Handle the provider's refusals too.
     ///
     /// The service does not start if the handler has no route.
     pub fn shared_rate_of<H: Handler<DB, P, Kind>, P, Kind>(

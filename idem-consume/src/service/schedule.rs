@@ -33,7 +33,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Adds a message of this type to the service's inbox at each tick of a cron expression, such as `0 3 * * *`. A sixth
     /// field at the front gives seconds. Times are in UTC, unless the expression begins with a zone, as in
     /// `CRON_TZ=Europe/Berlin 0 3 * * *`. The zones are compiled into your program, so that all replicas agree. When a
-    /// country changes its rules, `cargo update` brings the new ones.
+    /// country changes its rules, `cargo update` brings the new ones. If you give both a day of the month and a weekday, as in
+    /// `0 3 1 * MON`, either one makes a tick.
     ///
     /// All processes together make one message for each tick, by the database's clock. After downtime, only the latest
     /// missed tick gets one, and the log says how many were left out; see also
@@ -45,6 +46,9 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// If you edit the expression, the new one continues where the old one has stopped. So it gets a tick that falls into
     /// the deploy, and none from before.
+    ///
+    /// A schedule that was left out of the program for a while counts as downtime, and makes up for its ticks when it comes back.
+    /// To start afresh instead, give it a type that it has never had, such as `nightly.v2`.
     ///
     /// ```
     /// use idem::prelude::*;
@@ -98,7 +102,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Like [`schedule`](Self::schedule), but after downtime it sends each missed tick, the oldest first. If more than
     /// `limit` are due, it sends the latest `limit` of them, and logs how many it has left out.
     ///
-    /// A new schedule has no missed ticks. If a type has several expressions, each makes up for its own ticks separately.
+    /// A new type has no missed ticks, but one that you have [left out for a while](Self::schedule) does. If a type has several
+    /// expressions, each makes up for its own ticks separately.
     ///
     /// The service does not start unless `limit` is between 1 and 10,000.
     ///

@@ -82,6 +82,7 @@ impl Marked {
     ///
     /// The handler's writes are rolled back, but this is no failure: it uses no attempt, says nothing about an outage, and
     /// logs no warning. The job keeps its place in its ordering key, so never wait for a later message with the same key.
+    /// A snooze does not reset the job's attempts: its failures add up over its whole life.
     ///
     /// A job can only snooze in the inbox. Anywhere else, as in a loop of your own or in the replay of a dead letter, this
     /// mark means [`declined`](Self::declined) with [`retry_after`](Self::retry_after).

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all, ready};
 use idem::inbox::{Filter, Queue, State as Waits};
-use idem::internal::{Subscription, TypeGroup};
+use idem::internal::{Feed, FirstCopy, Subscription, Taken, TimerGate, TimerWait, TypeGroup};
 use idem::{Event, Pruner, Tenant};
 use idem_consume::inbox::Waiting;
 use idem_consume::{Inbox, Limit, Service};
@@ -361,6 +361,49 @@ async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
     readings.push(meter.rows().await);
     let rows: Vec<i64> = readings.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(rows.iter().all(|rows| *rows < 20_000), "{rows:?}");
+}
+
+#[derive(Debug)]
+struct ClosedGate;
+
+impl TimerGate for ClosedGate {
+    fn waits<'a>(&'a self, timers: &'a [Taken]) -> BoxFuture<'a, Vec<Result<Option<TimerWait>, String>>> {
+        let first = FirstCopy {
+            position: 0,
+            has_failed: true,
+            is_row_missing: false,
+        };
+        let handler = "books".to_owned();
+        Box::pin(ready(vec![Ok(Some(TimerWait { handler, first })); timers.len()]))
+    }
+
+    fn standings(&self) -> u64 {
+        0
+    }
+
+    fn feed(&self) -> Option<&Feed> {
+        None
+    }
+}
+
+#[tokio::test]
+async fn p22_a_cycle_reads_one_page_of_the_held_timers_however_many_there_are() {
+    let world = World::new().await;
+    let lane = "a.n * 900 + b.n * 30 + c.n";
+    world
+        .fill(25_000, &format!("'', {lane}, 1, 'behind', -1, {LONG_AGO}"))
+        .await;
+    world.send("book", ["a"]).await;
+    let meter = Meter::new(&world).await;
+    let mut subscription = Subscription::new(Queue::new(&meter.pool, "billing"), Duration::from_mins(1));
+    subscription.set_timer_gate(Box::new(ClosedGate));
+
+    let before = meter.rows().await;
+    subscription.keep(&[""]).await.unwrap();
+    let taken = subscription.take(&[("", 8)], true, 1000).await.unwrap().rows;
+    assert_eq!(Vec::from_iter(taken.iter().map(|row| &row.id)), ["a"]);
+    let rows = meter.rows().await - before;
+    assert!(rows < 20_000, "{rows}");
 }
 
 #[tokio::test]

@@ -45,6 +45,7 @@ mod postgres {
     mod short_form;
     mod slow_handlers;
     mod snoozes;
+    mod timer_backlogs;
     mod timers;
     mod trips;
     mod unmarked;
@@ -84,6 +85,7 @@ mod mysql {
     mod short_form;
     mod slow_handlers;
     mod snoozes;
+    mod timer_backlogs;
     mod timers;
     mod trips;
     mod unmarked;
@@ -120,6 +122,7 @@ mod sqlite {
     mod shared_rates;
     mod short_form;
     mod snoozes;
+    mod timer_backlogs;
     mod timers;
     mod unmarked;
     mod waits;

@@ -27,17 +27,17 @@ async fn pay(
     Ok(())
 }
 
-fn tomorrow() -> SystemTime {
+pub(super) fn tomorrow() -> SystemTime {
     SystemTime::now() + Duration::from_hours(24)
 }
 
 impl World {
-    fn with_payments(&self) -> Service<Db, Script> {
+    pub(super) fn with_payments(&self) -> Service<Db, Script> {
         self.short_form().on("book", book).on("end", end).on("pay", pay)
     }
 
     /// Sends a timer of the type `end`. What precedes the `/` in its id is its key.
-    async fn set_timer(&self, id: &str, time: SystemTime) {
+    pub(super) async fn set_timer(&self, id: &str, time: SystemTime) {
         let (key, _) = id.split_once('/').unwrap();
         let timer = Event::new("end", &()).key(key).not_before(time);
         let mut tx = idem::begin(&self.pool).await.unwrap();
@@ -45,7 +45,7 @@ impl World {
         tx.commit().await.unwrap();
     }
 
-    async fn move_timer(&self, id: &str, time: SystemTime) {
+    pub(super) async fn move_timer(&self, id: &str, time: SystemTime) {
         let mut tx = idem::begin(&self.pool).await.unwrap();
         assert!(self.inbox.reschedule(&mut tx, id, time).await.unwrap(), "{id}");
         tx.commit().await.unwrap();
@@ -201,9 +201,6 @@ async fn p19_with_only_one_handler_the_end_of_a_retry_wakes_the_timer_behind_it(
     let running = Running::start(world.service(world.consumer(Waiting::new()).on("#", book)));
     world.until_held_up("k/timer", "books").await;
 
-    // The timer must not get through by looking again on its own.
-    let postpone = "UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE message_id = 'k/timer'";
-    world.execute(postpone).await;
     world.recover().await;
     world.finish([running]).await;
     assert_eq!(world.applied("").await, ["book k/0", "book k/timer"]);
@@ -273,11 +270,8 @@ async fn p19_a_timer_does_not_pass_one_that_has_waited_for_a_message_which_was_t
     world.until_held_up("k/first", "payments").await;
     running.stop().await;
 
-    // The copy is dropped long before the first timer looks at it again.
+    // Nothing wakes the first timer.
     world.execute("DELETE FROM idem_inbox WHERE handler = 'payments'").await;
-    world
-        .execute("UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE is_fresh = 2")
-        .await;
     world.move_timer("k/second", SystemTime::now()).await;
     let running = Running::start(world.with_payments());
     world.until_applied("end k/second", 1).await;

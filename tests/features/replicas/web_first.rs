@@ -112,6 +112,31 @@ async fn p19_a_webhook_without_a_route_holds_no_key_and_waits_only_beside_a_new_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p19_a_timer_without_a_route_holds_no_key_beside_a_web_binary() {
+    let mut world = World::in_short_form().await;
+    let _worker = world.start(OLD);
+    let _web = Web::start(&mut world, "");
+    tokio::time::sleep(LEASE).await;
+    let timer = idem::Event::new("removed", &())
+        .key(0)
+        .delay(std::time::Duration::from_millis(100));
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    idem::inbox::Queue::new(&world.pool, "orders")
+        .send(&mut tx, "timer", timer)
+        .await
+        .unwrap();
+    tx.commit().await.unwrap();
+    until("its delivery", async || {
+        count(&world, "idem_inbox WHERE is_fresh = 0").await == 1
+    })
+    .await;
+
+    world.send_jobs("job", 3..4).await;
+    until("the later message", async || world.applied("first").await == [3]).await;
+    assert_eq!(world.letters().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p19_an_event_without_a_route_keeps_waiting_beside_a_webhook_that_has_no_name() {
     let mut world = World::in_short_form().await;
     let _worker = world.start(OLD);

@@ -42,6 +42,7 @@ mod properties;
 mod protocol;
 pub mod replicas;
 mod state;
+pub mod timers;
 
 use stateright::{Model, Property};
 

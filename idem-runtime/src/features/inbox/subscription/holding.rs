@@ -80,13 +80,14 @@ impl<DB: Backend> Subscription<DB> {
             return Ok(Vec::new());
         };
         let mut holds = Vec::new();
-        let mut timers = rows.iter().filter(|row| row.stage.has_joined()).peekable();
+        let timers: Vec<DueRow> = rows.iter().copied().filter(|row| row.stage.has_joined()).collect();
+        let mut timers = timers.into_iter().peekable();
         while timers.peek().is_some() {
             let mut page = Vec::new();
             let mut bytes = 0;
             while let Some(row) = timers.next_if(|_| page.len() < MOST_IDS && bytes < MOST_BYTES) {
                 bytes += row.bytes;
-                page.push(*row);
+                page.push(row);
             }
             let by_id: BTreeMap<i64, DueRow> = page.iter().map(|row| (row.id, *row)).collect();
             let select = format!(

@@ -10,6 +10,7 @@ mod inbox;
 mod letters;
 mod outbox;
 mod replicas;
+mod timers;
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt::Debug;
