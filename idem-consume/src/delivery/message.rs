@@ -24,6 +24,8 @@ pub(super) struct MessageContext<DB: Backend> {
     pub(super) key: Option<Vec<u8>>,
     /// If the message is a copy from the inbox, the id of its row.
     pub(super) row: Option<i64>,
+    /// Whether it is a delayed message with an ordering key.
+    pub(super) is_timer: bool,
 }
 
 /// What a handler is told about the earlier deliveries of a message.

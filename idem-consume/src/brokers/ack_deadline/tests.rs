@@ -107,7 +107,7 @@ async fn stop_after(held: Duration, broker: &SlowBroker, prefetch: u16) {
     let cancelled = CancellationToken::new();
     let options = SessionOptions {
         type_groups: None,
-        timer_check: None,
+        timer_rules: None,
         capacity: 1,
         lease: Duration::ZERO,
         is_ordered: true,

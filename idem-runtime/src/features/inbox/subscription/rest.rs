@@ -16,7 +16,7 @@ impl<DB: Backend> Subscription<DB> {
         let has_no_chores = self.sleepers.is_idle() && self.review.is_idle();
         self.held.is_empty()
             && self.by_type.is_none()
-            && self.pending.is_empty()
+            && self.pending.is_idle()
             && has_no_chores
             && self.search.is_idle()
     }

@@ -36,11 +36,14 @@ pub(crate) struct PendingTimers {
     cursor: i64,
     /// `None` if the next ones may be tried at once.
     next_retry: Option<Instant>,
+    /// Whether the last search has found so many timers that more probably follow.
+    pub(crate) has_backlog: bool,
 }
 
 impl PendingTimers {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.ids.is_empty()
+    /// Whether searches need not pass over any timers.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.ids.is_empty() && !self.has_backlog
     }
 
     pub(crate) fn contains(&self, id: i64) -> bool {
