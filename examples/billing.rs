@@ -119,7 +119,8 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn run<DB: idem::Backend>(service: Service<DB, impl Send + Sync + 'static>) -> anyhow::Result<()> {
-    Ok(service.waive(env::var("WAIVE").unwrap_or_default()).run().await?)
+    let service = env::var("WAIVE").into_iter().fold(service, Service::waive);
+    Ok(service.run().await?)
 }
 
 async fn temporary_database() -> anyhow::Result<(tempfile::TempDir, SqlitePool)> {

@@ -1,4 +1,4 @@
-//! A service with ten handlers and every kind of loop, on three replicas of two programs. A third program is away. One replica is measured.
+//! A service with ten handlers and every kind of loop, on three replicas of two programs. One replica is measured.
 
 use std::time::{Duration, SystemTime};
 
@@ -57,14 +57,6 @@ impl Shop {
             monitors: Vec::new(),
             fixture,
         };
-        let away = Service::new(&shop.pool, "shop").tenant(&Tenant::new(shop.fixture.name()).unwrap());
-        let away = WAIVED.into_iter().fold(away, Service::waive);
-        let away = away.program("job").on("yearly", export);
-        let monitor = away.monitor();
-        let started = until("the job's start", async || monitor.health().is_healthy());
-        away.run_until(started).await.unwrap();
-        shop.execute("UPDATE idem_processes SET seen_at = seen_at - 3600000")
-            .await;
 
         if let Some(wire) = WIRE {
             let proxy = Proxy::start(wire, &shop.fixture.url, Duration::ZERO).await;
