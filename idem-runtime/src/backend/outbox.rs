@@ -28,6 +28,8 @@ pub struct OutboxSql {
     /// Settings that precede a transaction's statements, so that the planner uses the indexes and does not scan deleted
     /// rows.
     pub(crate) by_index: &'static str,
+    /// Begins a query that waits at most a second for a locked table.
+    pub(crate) impatient_select: &'static str,
     /// Returns the hint that follows a table's alias and forces this index.
     pub(crate) force_index: fn(&str) -> String,
     /// Deletes by position, without waiting for the rows of open transactions.

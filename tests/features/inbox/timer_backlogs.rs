@@ -159,6 +159,30 @@ async fn p19_after_downtime_a_payment_that_is_still_in_the_outbox_goes_before_it
     assert_eq!(world.applied("end").await.len(), 20);
 }
 
+#[super::only_on(postgres, mysql)]
+#[tokio::test]
+async fn p22_a_locked_outbox_holds_up_timers_and_no_other_message() {
+    let world = World::new().await;
+    let running = Running::start(world.with_payments());
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    let lock = if world.fixture.url.starts_with("postgres") {
+        "BEGIN; LOCK TABLE outbox"
+    } else {
+        "LOCK TABLES outbox WRITE"
+    };
+    let mut locker = world.fixture.pool(1).await.acquire().await.unwrap();
+    sqlx::raw_sql(lock).execute(&mut *locker).await.unwrap();
+
+    world.set_timer("k/timer", tomorrow()).await;
+    world.fall_due("%").await;
+    world.send("book", ["other/0"]).await;
+    world.until_applied("book", 1).await;
+    assert_eq!(world.script.count("end"), 0);
+    locker.close().await.unwrap();
+    world.finish([running]).await;
+    assert_eq!(world.applied("end").await, ["end k/timer"]);
+}
+
 #[tokio::test]
 async fn p19_a_timer_waits_for_no_event_that_is_dead_not_due_or_bound_elsewhere() {
     struct Down;

@@ -72,7 +72,7 @@ impl Deployment {
         let setup = &self.world.setup;
         let consumer = match setup.kind {
             Kind::Kafka => Consumer::new("orders", setup.topic(), Id::Header("id")),
-            Kind::Nats => Consumer::new("orders", setup.nats(), Id::Producer),
+            Kind::Nats => Consumer::new("orders", setup.nats(), Id::Header("id")),
             _ => Consumer::new("orders", setup.queue(), Id::Producer),
         };
         let consumer = consumer.order(Order::Key).wait_in_inbox(Waiting::new());

@@ -6,6 +6,7 @@ use crate::databases::mysql::syntax::through_gate;
 impl OutboxQueries for sqlx::MySql {
     const OUTBOX: &OutboxSql = &OutboxSql {
         by_index: "",
+        impatient_select: "/*M!100102 SET STATEMENT lock_wait_timeout = 1 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout = 1) */",
         force_index: |index| format!("FORCE INDEX ({index})"),
         // Force the primary key, because MySQL would otherwise scan a small table. It still scans unless the condition
         // names a column outside the key, hence `key_hash IS NOT NULL`. Turn `sql_safe_updates` off, because MariaDB

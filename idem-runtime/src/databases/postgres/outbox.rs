@@ -25,6 +25,7 @@ const FOR_TENANT: &str = "tenant ";
 impl OutboxQueries for Postgres {
     const OUTBOX: &OutboxSql = &OutboxSql {
         by_index: BY_INDEX,
+        impatient_select: "SET LOCAL lock_timeout = 200; SELECT",
         force_index: |_| String::new(),
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "octet_length(o.payload) + octet_length(o.headers)",

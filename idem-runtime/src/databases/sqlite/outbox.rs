@@ -5,6 +5,7 @@ use crate::backend::outbox::{Notifications, OutboxQueries, OutboxSql};
 impl OutboxQueries for sqlx::Sqlite {
     const OUTBOX: &OutboxSql = &OutboxSql {
         by_index: "",
+        impatient_select: "SELECT",
         force_index: |_| String::new(),
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "length(o.payload) + length(CAST(o.headers AS BLOB))",

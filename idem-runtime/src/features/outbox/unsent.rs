@@ -20,17 +20,20 @@ pub(crate) struct UnsentEvent {
 }
 
 /// Finds the oldest events with these keys. It leaves out dead letters, and the events that wait behind one.
+///
+/// It fails quickly if the outbox is locked, because the inbox leases nothing meanwhile.
 pub(crate) async fn oldest_events<DB: Backend>(
     pool: &Pool<DB>,
     key_hashes: BTreeSet<i64>,
 ) -> Result<Vec<UnsentEvent>, Error> {
     let force = DB::OUTBOX.force_index;
     let select = format!(
-        "SELECT o.key_hash, {}, min(CASE WHEN o.not_before > o.published_at THEN o.not_before ELSE o.published_at END) \
+        "{} o.key_hash, {}, min(CASE WHEN o.not_before > o.published_at THEN o.not_before ELSE o.published_at END) \
          FROM outbox o {} \
          LEFT JOIN idem_outbox_blocks b {} ON b.position = o.position AND b.due_at IS NULL \
          LEFT JOIN idem_outbox_blocks h {} ON h.holds = o.key_hash AND h.due_at IS NULL AND o.not_before IS NULL \
          WHERE {} AND b.position IS NULL AND h.holds IS NULL GROUP BY 1, 2",
+        DB::OUTBOX.impatient_select,
         Outgoing::TOPIC,
         force("outbox_key"),
         force("PRIMARY"),
