@@ -3,9 +3,6 @@
 //! A message that has failed, or whose handler is paused, has left that lane. Other messages are then leased, and become copies
 //! too. A timer is held instead, so that the earlier message can still cancel it. Settling or dropping a copy wakes it. Each side
 //! commits its change and then reads the other's, so at least one sees both.
-//!
-//! A crash can lose that wake-up, so each process reads one page of the held timers in each lease. It reads all of them when it
-//! starts, when a pause or a handler changes, and for as long as it finds some that are free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -24,26 +21,6 @@ use crate::util::copies::{TimerWait, held_up_by};
 
 /// How many bytes of timers are read at once.
 const MOST_BYTES: usize = 4 * LARGE_ROW;
-
-/// How far a subscription has read the held timers.
-#[derive(Debug, Default)]
-pub(super) struct Review {
-    /// Whether any timer is known to be held.
-    has_timers: bool,
-    /// The id of the last timer that was read.
-    cursor: i64,
-    /// When to read the next page. `None` leaves that to the next search for sleepers.
-    next_page: Option<Instant>,
-    reads_all: bool,
-    /// The gate's [`standings`](TimerGate::standings) when they were last compared.
-    standings: Option<u64>,
-}
-
-impl Review {
-    pub(super) fn is_idle(&self) -> bool {
-        self.next_page.is_none()
-    }
-}
 
 /// A timer that has to wait.
 struct Hold {
@@ -151,7 +128,7 @@ impl<DB: Backend> Subscription<DB> {
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
         let (due, sleepers) = rows.split_at(rows.len().saturating_sub(yielded_lanes.len()));
         self.has_made_due |= self.sleepers.add(sleepers)?;
-        self.review.has_timers = true;
+        self.review.note_hold();
 
         // A copy that was settled meanwhile could not wake its timer.
         let lane_of_copy = |(hold, wait): &(&Hold, &TimerWait)| lane(self.queue.name(), &wait.handler, &hold.key);
@@ -169,33 +146,16 @@ impl<DB: Backend> Subscription<DB> {
     /// if a search for sleepers has just found that out.
     pub(super) async fn review_timers(&mut self, has_timers: Option<bool>) -> Result<(), Error> {
         let began = Instant::now();
-        let review = &mut self.review;
-        if let Some(has_timers) = has_timers {
-            review.has_timers = has_timers;
-            review.next_page = review.next_page.or(Some(began));
-        }
-        if review.has_timers || has_timers.is_some() {
-            let standings = self.timer_gate.as_ref().map_or(0, |gate| gate.standings());
-            if review.standings.replace(standings) != Some(standings) {
-                review.cursor = 0;
-                review.reads_all = true;
-                review.next_page = Some(began);
-            }
-        }
-        if !review.has_timers {
-            review.reads_all = false;
-            review.next_page = None;
-        }
-        if review.next_page.is_none_or(|next| began < next) {
+        let standings = || self.timer_gate.as_ref().map_or(0, |gate| gate.standings());
+        let Some(cursor) = self.review.next_page(has_timers, standings) else {
             return Ok(());
-        }
+        };
 
         let select = format!(
-            "SELECT {} FROM idem_inbox AS l {} WHERE {} AND due_at = {HELD} AND id > {} ORDER BY l.due_at, l.id LIMIT {MOST_IDS}",
+            "SELECT {} FROM idem_inbox AS l {} WHERE {} AND due_at = {HELD} AND id > {cursor} ORDER BY l.due_at, l.id LIMIT {MOST_IDS}",
             DueRow::columns::<DB>("0"),
             DB::INBOX.due_index,
             self.queue.rows_of(""),
-            review.cursor,
         );
         let page = read(&run_by_index(&self.queue.pool, &[select]).await?.rows, DueRow::read)?;
         let mut free: BTreeSet<i64> = page.iter().map(|row| row.id).collect();
@@ -209,13 +169,8 @@ impl<DB: Backend> Subscription<DB> {
             self.sleepers.add_id(*id);
         }
 
-        // Leave most of the time to the messages.
-        let review = &mut self.review;
-        let last = page.get(MOST_IDS - 1);
-        review.cursor = last.map_or(0, |row| row.id);
-        review.reads_all &= last.is_some();
-        let goes_on = review.reads_all || !free.is_empty();
-        review.next_page = goes_on.then(|| Instant::now() + began.elapsed() * 4);
+        let last = page.get(MOST_IDS - 1).map(|row| row.id);
+        self.review.note_page(last, !free.is_empty(), began.elapsed());
         Ok(())
     }
 }

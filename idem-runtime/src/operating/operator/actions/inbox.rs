@@ -10,7 +10,7 @@ use crate::error::step::Step;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::{Recorder, Subject};
 use crate::features::inbox::announcements::wake;
-use crate::features::inbox::timers::wake_timers_behind;
+use crate::features::inbox::timers::drops::wake_timers_behind;
 use crate::features::inbox::{Entry, Filter, State};
 use crate::features::replicas::Replicas;
 use crate::operating::operator::actions::Actions;
