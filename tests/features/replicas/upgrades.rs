@@ -72,14 +72,17 @@ async fn p21_two_roles_of_one_executable_are_refused_at_their_upgrade_even_if_th
 #[tokio::test(flavor = "multi_thread")]
 async fn p21_two_programs_with_one_file_name_that_share_a_handler_are_refused_at_their_upgrade() {
     const JOB: &str = "paid=first paid=second";
+    const SERVICE: &str = "paid=first mailed=mail";
     let world = world_that_accepts_nothing().await;
-    run_on_the_last_release(&world, JOB, &[]).await;
-    run_on_the_last_release(&world, "paid=first", &["second"]).await;
+    run_on_the_last_release(&world, JOB, &["mail"]).await;
+    run_on_the_last_release(&world, SERVICE, &["second"]).await;
     upgrade(&world).await;
-    stop(world.start("paid=first"));
-    // The service is another executable, which lacks the job's handler.
-    let update = r#"UPDATE idem_processes SET report = replace(report, '"unrouted"', '"unknown"')"#;
+    stop(world.start(JOB));
+
+    // The job is another executable, whose handler the service does not contain.
+    let update = r#"UPDATE idem_processes SET routes = replace(routes, '"second"', '"export"'),
+        report = replace(report, '"second"', '"export"')"#;
     world.execute(update).await;
-    let refusal = world.refusal(JOB);
-    assert!(refusal.contains("`second` belonged to a second program"), "{refusal}");
+    let refusal = world.refusal(SERVICE);
+    assert!(refusal.contains("`export` belonged to a second program"), "{refusal}");
 }
