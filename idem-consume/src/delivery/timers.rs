@@ -66,6 +66,10 @@ impl ServiceParts {
             Precedence::None => Ok(false),
             Precedence::Always => Ok(true),
             Precedence::UnlessRoutedToBoth => {
+                // Usually the routes decide this. Reading the copies takes a round trip for each timer.
+                if callers.iter().any(|caller| self.replicas.are_disjoint(lane.handler, caller)) {
+                    return Ok(true);
+                }
                 for caller in callers {
                     if self.is_in_the_way(lane, key, caller, None).await? {
                         return Ok(true);

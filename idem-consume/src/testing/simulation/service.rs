@@ -243,6 +243,10 @@ impl Replicas for World {
         Topic::Paid.handlers().contains(&handler)
     }
 
+    fn are_disjoint(&self, handler: &str, other: &str) -> bool {
+        handler != other && !(self.shares_a_type(handler) && self.shares_a_type(other))
+    }
+
     /// Returns 1 during a deploy and 0 otherwise, because every simulated deploy brings the same other version.
     fn generation(&self) -> u64 {
         u64::from(self.state().has(Fault::Deploy))
