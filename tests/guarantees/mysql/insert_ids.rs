@@ -95,3 +95,24 @@ async fn p11_a_joined_handler_leaves_the_last_insert_id_as_the_plain_function_wo
     let _ = with_insert(&mut tx, "insert").await.unwrap();
     assert_eq!(last_id(&mut tx).await, 42);
 }
+
+#[tokio::test]
+async fn p11_publishing_and_sending_leave_the_last_insert_id_unchanged() {
+    let test = Test::new(1).await;
+    let inbox = idem::inbox::Queue::new(&test.pool, "jobs");
+    inbox.migrate().await.unwrap();
+    idem::Outbox::new(&test.pool).migrate().await.unwrap();
+    let orders = "CREATE TABLE orders (id bigint PRIMARY KEY AUTO_INCREMENT) ENGINE = InnoDB AUTO_INCREMENT = 41";
+    sqlx::raw_sql(orders).execute(&test.pool).await.unwrap();
+    let last_id = async |conn: &mut Conn| number(conn, "SELECT CAST(LAST_INSERT_ID() AS SIGNED)").await.unwrap();
+
+    let mut tx = idem::begin(&test.pool).await.unwrap();
+    run(&mut tx, "INSERT INTO orders VALUES (DEFAULT)").await.unwrap();
+    idem::publish(&mut tx, idem::Event::new("placed", &())).await.unwrap();
+    assert_eq!(last_id(&mut tx).await, 41);
+    inbox
+        .send(&mut tx, "mail-41", idem::Event::new("mail", &()))
+        .await
+        .unwrap();
+    assert_eq!(last_id(&mut tx).await, 41);
+}

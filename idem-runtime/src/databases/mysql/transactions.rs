@@ -308,7 +308,7 @@ impl Transactions for MySql {
         let is_manual = row.try_get::<u64, _>(2)? == 0;
         // Send the statement as a separate command, because Galera reports an aborted transaction only between
         // commands.
-        match Self::run(conn, AssertSqlSafe(statement)).await {
+        match Self::run(conn, super::tx_state::keeping_insert_id(&statement)).await {
             // Report that the caller's transaction is gone. The transaction of `idem::begin` was lost, and the server
             // began another one in its place. That one is read-only, because idem sets the session so to stop stray
             // writes.

@@ -371,11 +371,7 @@ impl TxState {
         }
         let insert = stage(conn, insert, next_nonce()).await?;
         self.prove(conn).await?;
-        MySql::run(
-            conn,
-            AssertSqlSafe(format!("SET {SAVE_ID}; {insert}; SET {RESTORE_ID}")),
-        )
-        .await
+        MySql::run(conn, keeping_insert_id(&insert)).await
     }
 
     /// Makes the session read-only outside the current transaction, so that the handler cannot write if the transaction
@@ -473,6 +469,10 @@ fn quote(name: &str) -> String {
 /// The assignments around a statement of idem's that changes the "last insert id", which the caller may still need.
 const SAVE_ID: &str = "@idem_id = LAST_INSERT_ID()";
 const RESTORE_ID: &str = "@idem_id = LAST_INSERT_ID(@idem_id)";
+
+pub(super) fn keeping_insert_id(insert: &str) -> AssertSqlSafe<String> {
+    AssertSqlSafe(format!("SET {SAVE_ID}; {insert}; SET {RESTORE_ID}"))
+}
 
 /// The name of the read-only variable on each server.
 const READ_ONLY: &str = "/*M!100000 tx_read_only *//*!50720 transaction_read_only */";
