@@ -7,7 +7,7 @@ use crate::service::health::Monitor;
 /// The names of all checks. The suite `tidy` compares them with the code.
 const CHECKS: &str = "broker changes citus clock coalesce columns consumer days declaration delivery-limit duplicates durability \
     effect-name effect-outcome effect-stranded effect-unanswered encoding engines envelope format grace growth \
-    id id-change in-memory inbox inbox-lag index isolation letter-claim letter-replay letter-window long-write \
+    hex-claims id id-change in-memory inbox inbox-lag index isolation letter-claim letter-replay letter-window long-write \
     loss lost-machines order other-schema outbox-age outbox-dead outbox-gates outbox-lag outbox-order \
     outbox-owner outbox-refused outbox-schemas owner pooler pooler-unchecked primaries primary-key prune-lag \
     pruner random-keys recorded-window redelivery references renamed-consumer replaced replicas resend rights \

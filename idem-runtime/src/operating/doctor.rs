@@ -73,6 +73,7 @@ pub use crate::util::finding::{Finding, Report, Severity};
 /// | `citus`, `two-phase` | on Citus, claims and events are on the coordinator, and commit atomically with writes to workers |
 /// | `lost-machines` | how long MySQL or MariaDB keeps the transactions of a machine that has disappeared without closing its connections |
 /// | `windows`, `prune-lag`, `growth` | windows that are too short, claims that should have been removed, claims that are kept forever |
+/// | `hex-claims` | on PostgreSQL, whether a conversion from `bytea` has turned claims into hex, which no delivery recognizes |
 /// | `random-keys` | on PostgreSQL, whether a large table has mostly random UUIDs, which multiply its WAL |
 /// | `sequence` | on PostgreSQL, no sequence is behind its table; without the right to read one, the check uses up one of its values |
 /// | `days` | there are partitions for today and the days ahead |

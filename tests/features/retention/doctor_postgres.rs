@@ -169,6 +169,12 @@ async fn doctor_finds_each_fault_of_the_claims_table() {
             "columns",
             "tenant integer NOT NULL",
         ),
+        (
+            "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing'::bytea::text, 'a'::bytea::text)",
+            Error,
+            "hex-claims",
+            "run again",
+        ),
         ("SET synchronous_commit = off", Warning, "durability", "acknowledged"),
         (
             "SET default_transaction_isolation = 'repeatable read'",
@@ -620,4 +626,47 @@ async fn walk_random_keys() -> findings::Place {
     replace_keys("lpad(to_hex(n), 8, '0') || '-0000-7000-8000-000000000000'").await;
     remedy::assert_gone(&pool, &finding).await;
     finding.place()
+}
+
+/// pgloader makes `bytea` of MariaDB's `varbinary`. Earlier releases advised a conversion without `USING`.
+#[tokio::test]
+async fn p2_claims_that_were_moved_from_mariadb_are_recognized_after_the_remedies() {
+    let alter = |to: &str| {
+        let columns = ["consumer", "message_id", "result"]
+            .map(|name| format!("ALTER {name} TYPE {}", to.replace("COLUMN", name)));
+        AssertSqlSafe(format!("ALTER TABLE processed_messages {}", columns.join(", ")))
+    };
+    for is_hex in [false, true] {
+        let (fixture, pool) = table(1).await;
+        let deliver = async |pool: &PgPool| {
+            let delivery = idem::Delivery::of("billing", ("Größe", r"a\b"));
+            delivery
+                .replay(pool, async |_| Ok::<_, idem::Error>("é".to_owned()))
+                .await
+                .unwrap()
+        };
+        assert!(deliver(&pool).await.is_processed());
+        sqlx::raw_sql(alter("bytea USING convert_to(COLUMN, 'UTF8')"))
+            .execute(&pool)
+            .await
+            .unwrap();
+        if is_hex {
+            sqlx::raw_sql(alter("text COLLATE \"C\"")).execute(&pool).await.unwrap();
+        }
+
+        let pool = fixture.pool(1).await;
+        let report = examine(&pool, &windows()).await;
+        assert!(!report.is_healthy());
+        for finding in report
+            .findings
+            .iter()
+            .filter(|finding| finding.severity == Severity::Error)
+        {
+            for step in findings::steps(finding) {
+                sqlx::raw_sql(AssertSqlSafe(step)).execute(&pool).await.unwrap();
+            }
+        }
+        assert_eq!(examine(&pool, &windows()).await.findings, []);
+        assert_eq!(deliver(&pool).await, idem::Outcome::Replayed("é".to_owned()));
+    }
 }

@@ -19,11 +19,11 @@ use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines, Pooler};
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::Transactions as _;
 use crate::databases::postgres::found::{Located, locate};
-use crate::databases::postgres::inspect::table::{neighbours, table};
+use crate::databases::postgres::inspect::table::{hex_claims, neighbours, table};
 use crate::databases::postgres::query::{row, scalar, scalars};
 use crate::databases::postgres::{citus, hazards, pooler, web_roles};
-use crate::util::finding::Finding;
 use crate::util::finding::table::{SELECT_COLUMNS, columns};
+use crate::util::finding::{Finding, Severity};
 
 const USER: &str = "SELECT quote_ident(current_user)";
 
@@ -88,6 +88,12 @@ impl Inspect for Postgres {
     ) -> sqlx::Result<bool> {
         session(conn, findings).await?;
         let has_table = Self::examine_claims(conn, findings).await?;
+        let prevents_reading = |finding: &Finding| {
+            finding.severity == Severity::Error && ["columns", "rights", "table"].contains(&finding.check)
+        };
+        if has_table && !findings.iter().any(prevents_reading) {
+            hex_claims(conn, findings).await?;
+        }
         if has_table && scalar(conn, ARE_RANDOM, &[]).await? {
             findings.push(Finding::note(
                 "random-keys",

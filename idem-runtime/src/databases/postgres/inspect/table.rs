@@ -3,7 +3,8 @@
 use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Row as _};
 
-use crate::databases::postgres::query::{fetch, rows, text};
+use crate::databases::postgres::partitions::past::CONSUMERS;
+use crate::databases::postgres::query::{fetch, rows, scalars, text};
 use crate::operating::retention::index;
 use crate::util::finding::table::each;
 use crate::util::finding::{Finding, MIGRATE};
@@ -149,16 +150,19 @@ fn columns(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result
     // Key columns whose type or collation may make different keys equal. Each entry starts with the column's name.
     let columns: Vec<String> = row.try_get::<Option<_>, _>(1)?.unwrap_or_default();
     if !columns.is_empty() {
-        let names: Vec<&str> = columns.iter().filter_map(|column| column.split(' ').next()).collect();
+        let alter = |column: &String| {
+            let (column, kind) = column.split_once(' ').unwrap_or((column, ""));
+            let text = as_text(column, kind);
+            format!("`ALTER TABLE {name} ALTER COLUMN {column} TYPE text COLLATE \"C\" USING {text}`")
+        };
+        let statements: Vec<String> = columns.iter().map(alter).collect();
         findings.push(Finding::error(
             "columns",
             format!(
                 "keys of `{name}` do not compare byte by byte: {}; different messages may count as one",
                 columns.join(", ")
             ),
-            each(&names.join(", "), |column| {
-                format!("ALTER TABLE {name} ALTER COLUMN {column} TYPE text COLLATE \"C\"")
-            }),
+            statements.join(" and "),
         ));
     }
 
@@ -280,6 +284,44 @@ pub(super) async fn neighbours(conn: &mut PgConnection, findings: &mut Vec<Findi
     Ok(())
 }
 
+/// Returns the expression for the text in a column of this type. A cast would turn bytes, which a move from MySQL leaves, into hex.
+fn as_text(column: &str, kind: &str) -> String {
+    if kind.starts_with("bytea") {
+        format!("convert_from({column}, 'UTF8')")
+    } else {
+        format!("{column}::text")
+    }
+}
+
+/// Finds claims that such a cast has turned into hex. No delivery recognizes them.
+pub(super) async fn hex_claims(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
+    const IS_HEX: &str = r"consumer ~ E'^\\\\x([0-9a-f]{2})+$'";
+    let select = format!("SELECT consumer FROM ({CONSUMERS}) AS consumers WHERE {IS_HEX} LIMIT 1");
+    let Some(consumer) = scalars::<String>(conn, &select, &[]).await?.pop() else {
+        return Ok(());
+    };
+
+    // Neither a key nor JSON can begin like that.
+    let decoded = ["consumer", "message_id", "result"].map(|column| {
+        format!(r"CASE WHEN starts_with({column}, E'\\x') THEN convert_from({column}::bytea, 'UTF8') ELSE {column} END")
+    });
+    findings.push(Finding::error(
+        "hex-claims",
+        format!(
+            "claims of the consumer `{consumer}` were converted from bytes to hex, so their messages run again if they \
+             are redelivered"
+        ),
+        format!(
+            "`WITH hex AS (DELETE FROM processed_messages WHERE {IS_HEX} RETURNING *) \
+             INSERT INTO processed_messages AS claim (consumer, message_id, result, processed_at, version, fingerprint) \
+             SELECT {}, processed_at, version, fingerprint FROM hex ON CONFLICT (consumer, message_id) \
+             DO UPDATE SET version = excluded.version WHERE claim.version < excluded.version`",
+            decoded.join(", ")
+        ),
+    ));
+    Ok(())
+}
+
 /// Returns the statement that corrects these columns, each given by its name, its type and perhaps `NOT NULL`.
 /// Fingerprints of another type cannot be converted, so they are set to null. A claim without a fingerprint matches any
 /// content.
@@ -295,7 +337,7 @@ fn alter_columns(table: &str, columns: &str) -> String {
         };
         let using = match name {
             "fingerprint" => "NULL".to_owned(),
-            _ => format!("{name}::text::{right}"),
+            _ => format!("{}::{right}", as_text(name, kind)),
         };
         let to_type = format!(", ALTER {name} TYPE {right} USING {using}");
         let is_right = kind.trim_end_matches(" NOT NULL") == right;
