@@ -152,6 +152,61 @@ copies_keys_and_results!(the_statement_for_mysql_copies_keys_and_results, "MySQL
 copies_keys_and_results!(the_statement_for_sqlite_copies_keys_and_results, "SQLite", sqlx::Sqlite, sqlx::SqliteConnection,
     "json(iif(paid, 'true', 'false'))");
 
+macro_rules! copies_versions {
+    ($test:ident, $database:ty, $connection:ty, $statement:expr) => {
+        #[tokio::test]
+        async fn $test() -> anyhow::Result<()> {
+            #[idempotent(key = "account", version = "version", consumer = "balances")]
+            async fn show(#[tx] _tx: &mut $connection, account: i64, version: i64) -> sqlx::Result<()> {
+                Ok(())
+            }
+
+            let fixture = Fixture::<$database>::new().await;
+            let pool = &fixture.pool(1).await;
+            idem::migrate(pool).await?;
+            let balances = "CREATE TABLE balances (account bigint, version bigint); INSERT INTO balances VALUES (1, 5), (2, 5), (3, 5)";
+            sqlx::raw_sql(balances).execute(pool).await?;
+            // During a rolling deploy, the handler has seen a late event and a new one.
+            assert!(show(pool, 2, 3).await?.is_processed() && show(pool, 3, 6).await?.is_processed());
+
+            sqlx::raw_sql(sqlx::AssertSqlSafe($statement)).execute(pool).await?;
+            for (account, late) in [(1, 4), (2, 4), (3, 5)] {
+                assert_eq!(show(pool, account, late).await?, Outcome::Stale);
+                assert!(show(pool, account, 7).await?.is_processed());
+            }
+            Ok(())
+        }
+    };
+}
+
+fn versions_on_mysql() -> String {
+    let select = copy("Versions").split("ON CONFLICT").next().unwrap();
+    let update = CHAPTER.split('`').find(|code| code.starts_with("ON DUPLICATE KEY UPDATE version")).unwrap();
+    format!("{select}{update}")
+}
+
+copies_versions!(copied_versions_stop_late_events_on_postgres, sqlx::Postgres, PgConnection, copy("Versions"));
+copies_versions!(copied_versions_stop_late_events_on_sqlite, sqlx::Sqlite, sqlx::SqliteConnection, copy("Versions"));
+copies_versions!(copied_versions_stop_late_events_on_mysql, sqlx::MySql, sqlx::MySqlConnection, versions_on_mysql());
+
+#[idempotent(key = "id", fingerprint = "(amount, currency)", consumer = "payments")]
+async fn pay(_tx: &mut PgConnection, id: &str, amount: i64, currency: &str) -> Result<(), idem::Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_copied_fingerprint_tells_a_redelivery_from_a_reused_key() -> anyhow::Result<()> {
+    let fixture = Fixture::<sqlx::Postgres>::new().await;
+    let pool = &fixture.pool(1).await;
+    idem::migrate(pool).await?;
+    let payments = "CREATE TABLE payments (id text, amount bigint, currency text); INSERT INTO payments VALUES ('p1', 100, 'Kč')";
+    sqlx::raw_sql(payments).execute(pool).await?;
+    sqlx::raw_sql(copy("Fingerprints")).execute(pool).await?;
+    assert!(pay(pool, "p1", 100, "Kč").await?.is_duplicate());
+    assert!(matches!(pay(pool, "p1", 999, "Kč").await, Err(idem::Error::Mismatch)));
+    Ok(())
+}
+
 #[tokio::test]
 async fn an_old_table_named_processed_messages_can_be_renamed_behind_a_view() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
