@@ -25,7 +25,7 @@ impl Code {
     pub(crate) const TABLE: &str = "\
 Exit codes:
     0  done
-    1  `doctor` found an error, or the claim, dead letter, effect or event does not exist or cannot be changed
+    1  `doctor` found an error, `prune` skipped a consumer, or the row does not exist or cannot be changed
     2  invalid or missing arguments
     3  cannot connect: check the server, port, login and database
     4  the claims table is missing or out of date: run `idem migrate` (other tables need --letters or --outbox)

@@ -45,8 +45,9 @@ pub(crate) struct PruneArgs {
 pub(crate) struct WindowArgs {
     /// How long claims are kept: 7d, 36h or forever
     ///
-    /// Applies to consumers without their own --window, unless their handler has recorded a longer one. Counts from when the message was processed, by the database's
-    /// clock.
+    /// Applies to consumers without their own --window, unless their handler has recorded a longer one. `idem prune` skips a
+    /// consumer that neither a service nor `idem::declare` has recorded, and exits with 1. Counts from when the message was
+    /// processed, by the database's clock.
     #[arg(long, value_name = "WINDOW")]
     pub(crate) retain: Option<Retain>,
 
@@ -81,6 +82,11 @@ impl WindowArgs {
     /// letters do not count.
     pub(crate) fn is_empty(&self) -> bool {
         self.retain.is_none() && self.window.is_empty() && self.business_window.is_empty()
+    }
+
+    /// Whether `--retain` lets claims expire.
+    pub(crate) fn has_default(&self) -> bool {
+        matches!(self.retain, Some(Retain::For(_)))
     }
 
     /// Builds the retention periods from the options. Fails unless each is longer than the time for which the broker

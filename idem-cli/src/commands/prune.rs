@@ -3,6 +3,7 @@
 mod names;
 mod preview;
 mod progress;
+mod skipped;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(super) fn check(args: &PruneArgs) -> Result<(), Failure> {
         let what = "no retention window is set, so nothing can be removed: the command line does not know the windows \
             that your program's handlers declare";
         return Err(Failure::usage(what).remedy(
-            "write, for example, `idem prune --retain 7d --redelivery 4d`; or run an `idem::Pruner` in the program, where \
+            "write, for example, `idem prune --window billing=7d --redelivery 4d`; or run an `idem::Pruner` in the program, where \
              it knows the handlers' windows",
         ));
     }
@@ -55,7 +56,7 @@ const RIGHTS: &str = "SELECT and DELETE on processed_messages, and UPDATE to loc
     idem_attempts, idem_dead_letters and idem_effects";
 
 /// Runs `idem prune`: removes the rows that are past their retention period, in chunks, and reports the totals. The
-/// exit code says whether another pruner was running, or the user pressed Ctrl-C.
+/// exit code says whether `--retain` has skipped a consumer, another pruner was running, or the user pressed Ctrl-C.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) -> Result<Report, Failure> {
     let shape = database.require_claims().await?;
     // Refuse a probable typo in a consumer's name, which could get the intended consumer's claims removed too early.
@@ -63,8 +64,9 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
     let pruner = pruner(&database.pool, args)?;
     let explain = |error| explain(error, database, args);
     if args.dry_run {
-        let due = pruner.preview().await.map_err(explain)?;
-        return preview::report(&due, super::dead::expired(database, &args.windows).await?);
+        let (due, skipped) = pruner.preview_with_skipped().await.map_err(explain)?;
+        let letters = super::dead::expired(database, &args.windows).await?;
+        return preview::report(&due, letters, &skipped, args.windows.retain);
     }
 
     // Check the privilege first, because counting for the progress bar takes long on a large table.
@@ -96,8 +98,14 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
     let so_far = seen.lock().clone();
     match ended {
         Some(Ok(totals)) => {
-            let code = if totals.is_busy { Code::Busy } else { Code::Done };
-            Ok(report(&totals, false)?.code(code))
+            let code = if totals.is_busy {
+                Code::Busy
+            } else if args.windows.has_default() && !totals.without_window.is_empty() {
+                Code::No
+            } else {
+                Code::Done
+            };
+            Ok(report(&totals, args, false)?.code(code))
         }
         Some(Err(error)) => {
             // The earlier chunks are committed, so say what they removed.
@@ -107,12 +115,16 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
             Err(explain(error))
         }
         // The user interrupted the run.
-        None => Ok(report(&so_far, true)?.code(Code::Interrupted)),
+        None => Ok(report(&so_far, args, true)?.code(Code::Interrupted)),
     }
 }
 
 fn pruner<DB: Backend>(pool: &Pool<DB>, args: &PruneArgs) -> Result<Pruner<DB>, Failure> {
-    let mut pruner = Pruner::new(pool).windows(args.windows.windows()?);
+    let mut windows = args.windows.windows()?;
+    if args.windows.has_default() {
+        windows = windows.default_needs_record();
+    }
+    let mut pruner = Pruner::new(pool).windows(windows);
     if let Some(rows) = args.chunk {
         pruner = pruner.chunk(rows);
     }
@@ -212,7 +224,7 @@ struct Totals<'p> {
 
 /// Builds the output of `idem prune` from its totals, with notes on what it could not remove. `is_interrupted` says
 /// whether the user stopped it with Ctrl-C.
-fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
+fn report(pruned: &Pruned, args: &PruneArgs, is_interrupted: bool) -> Result<Report, Failure> {
     let document = Totals {
         claims: pruned.claims,
         business_keys: pruned.business_keys,
@@ -252,15 +264,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
         );
     }
 
-    if let Some(first) = pruned.without_window.first() {
-        text = format!(
-            "{text}\n{} these consumers have no window, so their claims are kept: {}; add `--window {}=7d`, or \
-             --retain for all of them",
-            terminal::paint(terminal::YELLOW, "note:"),
-            text::list(&pruned.without_window),
-            text::shown(first)
-        );
-    }
+    text += &skipped::note(&pruned.without_window, args.windows.retain);
 
     // These consumers were given a shorter retention period than the one that their handler stored in the database.
     if !pruned.below_record.is_empty() {

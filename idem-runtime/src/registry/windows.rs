@@ -36,6 +36,8 @@ use idem_duration as duration;
 pub struct Windows {
     of_consumers: BTreeMap<String, Window>,
     default: Window,
+    /// Whether the default for claims only applies to the consumers that have a record in the database.
+    default_needs_record: bool,
     /// The consumers whose handlers keep their claims in the table that is partitioned by day.
     by_day: Vec<&'static str>,
     /// The retention periods that were set for one consumer by name. They apply even if the database has a longer
@@ -108,6 +110,14 @@ impl Windows {
     /// How long to keep the claims of consumers without their own window.
     pub fn default_window(mut self, retain: impl Into<Retain>) -> Self {
         self.default.retain = Some(retain.into());
+        self
+    }
+
+    /// For a pruner that knows no handlers: limits the default window to the consumers with a record. Any other one's handler
+    /// may keep its claims forever.
+    #[doc(hidden)]
+    pub fn default_needs_record(mut self) -> Self {
+        self.default_needs_record = true;
         self
     }
 
@@ -204,7 +214,7 @@ impl Windows {
     #[must_use]
     pub fn retain_of(&self, consumer: &str) -> Option<Retain> {
         let window = self.of_consumers.get(consumer);
-        window.and_then(|window| window.retain).or(self.default.retain)
+        window.and_then(|window| window.retain).or(self.default_retain())
     }
 
     /// How long the business keys of this consumer are kept: forever, unless it has a window for them.
@@ -284,6 +294,11 @@ impl Windows {
     /// program set for this consumer by name stays, and is noted in `below_record`. What has no period gets none, so it
     /// is still kept forever.
     pub(crate) fn raise(&mut self, consumer: &str, recorded: RecordedWindows) {
+        if self.default_needs_record {
+            let default = self.default.retain;
+            let window = self.window_mut(consumer);
+            window.retain = window.retain.or(default);
+        }
         for (kind, recorded) in [
             (WindowKind::Claims, recorded.retain),
             (WindowKind::BusinessKeys, recorded.business_retain),
@@ -324,7 +339,7 @@ impl Windows {
     }
 
     pub(crate) fn default_retain(&self) -> Option<Retain> {
-        self.default.retain
+        self.default.retain.filter(|_| !self.default_needs_record)
     }
 
     fn window_mut(&mut self, consumer: impl Into<String>) -> &mut Window {

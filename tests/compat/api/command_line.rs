@@ -111,6 +111,10 @@ async fn p17_claim_commands_keep_the_json_fields_and_exit_codes_of_the_last_rele
     script.run(5, "forget billing a -y");
     script.url.clone_from(&database.url);
     script.run(0, "forget billing a --yes");
+    // `--retain` only applies to a consumer with a record.
+    let record = "CREATE TABLE idem_declarations (consumer, retain, business_retain, letter_retain); \
+        INSERT INTO idem_declarations (consumer) VALUES ('billing')";
+    execute(&pool, record).await;
     script.run(0, "prune --retain 7d --redelivery 4d --dry-run");
     script.run(8, "prune --retain 7d --redelivery 4d --archive missing/claims.jsonl");
     script.run(0, "prune --window billing=7d --redelivery 4d --archive claims.jsonl");

@@ -115,7 +115,16 @@ async fn status_show_and_forget_work_on_claims_in_daily_partitions() {
     assert_eq!(db.idem(&["show", "billing", "evt-1"]).code, 1);
     db.idem(&["show", "billing", "evt-2"]).done();
     let pruned = db
-        .idem(&["prune", "--retain", "1d", "--redelivery", "1h", "--json"])
+        .idem(&[
+            "prune",
+            "--retain",
+            "1d",
+            "--window",
+            "billing=1d",
+            "--redelivery",
+            "1h",
+            "--json",
+        ])
         .json();
     assert!(pruned["days_dropped"].as_u64().unwrap() >= 2, "{pruned}");
     assert!(pruned["days_created"].as_u64().unwrap() <= 1, "{pruned}");

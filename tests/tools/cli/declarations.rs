@@ -40,7 +40,7 @@ async fn record(db: &Db) {
 
 async fn p21_prune_shortens_a_declared_retention_window_only_for_an_explicitly_named_consumer(db: Db) {
     record(&db).await;
-    db.insert("unrecorded", &["old"], 40).await;
+    db.insert("billing", &["older"], 100).await;
     assert_eq!(
         db.line("prune --retain 30d --redelivery 1d --dry-run --json").json()["claims"],
         1

@@ -125,7 +125,7 @@ async fn prune_removes_external_call_records_together_with_their_claims(db: Db) 
     db.sql("UPDATE idem_effects SET seen_at = 0").await;
     assert_eq!(db.status_of(&key), "applied");
     has(
-        &db.line("prune --retain 7d --redelivery 4d").done(),
+        &db.line("prune --window billing=7d --redelivery 4d").done(),
         &["removed 1 claim", "1 effect removed"],
     );
     db.line(&format!("effects show {key}"))

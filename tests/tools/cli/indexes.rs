@@ -48,7 +48,14 @@ async fn migrate_indexes_a_new_claims_table_when_a_renamed_table_has_the_index_n
 
 async fn prune_indexes_a_new_archive_table_when_a_renamed_table_has_the_index_name(db: Db) {
     let db = db.migrated();
-    let prune = ["prune", "--retain", "7d", "--redelivery", "4d", "--archive-table"];
+    let prune = [
+        "prune",
+        "--window",
+        "billing=7d",
+        "--redelivery",
+        "4d",
+        "--archive-table",
+    ];
     db.idem(&prune).done();
     db.sql("ALTER TABLE processed_messages_archive RENAME TO last_year")
         .await;

@@ -11,6 +11,7 @@ use crate::run::{Answer, command};
 
 on_each_database! {
     prune_removes_only_claims_older_than_the_retention_window
+    p7_retain_skips_and_names_the_consumers_without_a_record
     a_prune_dry_run_changes_nothing
     prune_applies_separate_retention_windows_for_consumers_and_business_keys
     prune_archives_the_claims_that_it_removes
@@ -20,7 +21,7 @@ on_each_database! {
     ctrl_c_stops_prune_after_the_current_chunk
 }
 
-const WEEK: [&str; 5] = ["prune", "--retain", "7d", "--redelivery", "4d"];
+const WEEK: [&str; 4] = ["prune", "--window=billing=7d", "--window=mail=7d", "--redelivery=4d"];
 
 async fn filled(db: Db) -> Db {
     let db = db.migrated();
@@ -41,6 +42,23 @@ async fn prune_removes_only_claims_older_than_the_retention_window(db: Db) {
     assert_eq!(again, "removed nothing: no claim is past its window\n");
 }
 
+/// Their handlers may say `retain = "forever"`.
+async fn p7_retain_skips_and_names_the_consumers_without_a_record(db: Db) {
+    let db = filled(db).await;
+    let line = "prune --retain 7d --redelivery 4d";
+    let advice = "`billing`, `mail`. Look up each handler's `retain`, and pass it, as in `--window billing=7d` or \
+        `--window billing=forever`";
+    assert!(db.line(&format!("{line} --dry-run")).done().contains(advice));
+    let skipped = db.line(line);
+    assert!(skipped.code == 1 && skipped.stdout.contains(advice), "{skipped:?}");
+    assert_eq!(db.claims().await, 6);
+
+    assert_eq!(db.line(&format!("{line} --window mail=7d")).code, 1);
+    assert_eq!(db.claims().await, 5);
+    db.line(&format!("{line} --window billing=forever")).done();
+    assert_eq!(db.claims().await, 5);
+}
+
 async fn a_prune_dry_run_changes_nothing(db: Db) {
     let db = filled(db).await;
     let dry = [&WEEK[..], &["--dry-run"]].concat();
@@ -55,7 +73,7 @@ async fn a_prune_dry_run_changes_nothing(db: Db) {
     }
     assert_eq!(
         json,
-        json!({"dry_run": true, "letters": 0, "claims": 4, "business_keys": 0, "consumers": [
+        json!({"dry_run": true, "letters": 0, "claims": 4, "business_keys": 0, "without_window": [], "consumers": [
             {"consumer": "billing", "claims": 3, "business_keys": 0, "oldest": null},
             {"consumer": "mail", "claims": 1, "business_keys": 0, "oldest": null},
         ]})
@@ -101,11 +119,11 @@ async fn prune_applies_separate_retention_windows_for_consumers_and_business_key
 async fn prune_removes_nothing_if_a_consumers_name_is_misspelled(db: Db) {
     let db = filled(db).await;
     let slip = ["--window", "mial=forever"];
-    let answer = db.idem(&[&WEEK[..], &slip].concat());
+    let answer = db.idem(&[&["prune", "--retain=7d", "--redelivery=4d"][..], &slip].concat());
     answer.fails(2, &["`mial` has no claims, but `mail`", "write `mail`"]);
     assert_eq!(db.claims().await, 6);
     let other = ["--window", "reporting=forever", "--dry-run"];
-    let noted = db.idem(&[&WEEK[..], &other].concat());
+    let noted = db.idem(&[&["prune", "--retain=7d", "--redelivery=4d"][..], &other].concat());
     assert!(
         noted.stderr.contains("note: the consumer `reporting` has no claims"),
         "{}",
@@ -123,11 +141,7 @@ async fn prune_archives_the_claims_that_it_removes(db: Db) {
         lines.map(|line| serde_json::from_str(line).unwrap()).collect()
     };
     let plain = directory.path().join("claims.jsonl");
-    let archive = [
-        &WEEK[..3],
-        &["--redelivery", "4d", "--archive", plain.to_str().unwrap()],
-    ]
-    .concat();
+    let archive = [&WEEK[..], &["--archive", plain.to_str().unwrap()]].concat();
     let pruned = db.idem(&archive).done();
     assert!(pruned.ends_with(", 4 archived\n"), "{pruned}");
     let archived = lines(&plain);

@@ -38,7 +38,7 @@ async fn a_read_only_user_can_inspect_but_is_refused_changes() {
         db.insert("billing", &["evt-1", "evt-2"], 30).await;
         let (url, user) = reader(&db).await;
         let idem = |arguments: &[&str]| run(&[arguments, &["--url", &url]].concat());
-        let prune = ["prune", "--retain", "7d", "--redelivery", "4d"];
+        let prune = ["prune", "--window", "billing=7d", "--redelivery", "4d"];
         // These commands need no other right.
         let read = [
             idem(&["status"]),
@@ -78,7 +78,7 @@ async fn a_read_only_sqlite_file_can_be_inspected_but_not_changed() {
     idem(&["status"]).done();
     idem(&["show", "billing", "evt-1"]).done();
     idem(&["forget", "billing", "evt-1", "--yes"]).fails(5, &["test.db` cannot be written", "mode=ro"]);
-    idem(&["prune", "--retain", "7d", "--redelivery", "4d"]).fails(5, &["cannot be written", "mode=ro"]);
+    idem(&["prune", "--window", "billing=7d", "--redelivery", "4d"]).fails(5, &["cannot be written", "mode=ro"]);
     assert_eq!(db.claims().await, 1);
 }
 
@@ -107,7 +107,7 @@ async fn prune_works_with_the_privileges_that_its_hint_lists() {
         })
         .await;
         let (url, user) = reader(&db).await;
-        let prune = ["prune", "--retain", "7d", "--redelivery", "4d"];
+        let prune = ["prune", "--window", "billing=7d", "--redelivery", "4d"];
         let prune = [&prune[..], &["--archive-table", "--url", &url]].concat();
         let refused = run(&prune);
         let to = match db.kind {

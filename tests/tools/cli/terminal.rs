@@ -66,8 +66,10 @@ async fn prune_shows_a_progress_bar_on_a_terminal(db: Db) {
     let db = db.migrated();
     let prune = [
         "prune",
-        "--retain",
-        "7d",
+        "--window=billing=7d",
+        "--window=mail=7d",
+        "--window=search=7d",
+        "--window=audit=7d",
         "--redelivery",
         "4d",
         "--chunk",

@@ -3,7 +3,7 @@
 use crate::db::{Db, Kind, on_each_database};
 use crate::run::run;
 
-const PRUNE: &[&str] = &["prune", "--retain", "2h", "--redelivery", "1h"];
+const PRUNE: &[&str] = &["prune", "--window", "billing=2h", "--redelivery", "1h"];
 
 on_each_database! {
     a_claims_table_not_created_by_idem_is_reported_and_not_altered

@@ -66,7 +66,10 @@ fn invalid_arguments_are_explained_with_a_correction() {
         (&["prune", "--retain", "0s"], &["keeps no claims at all"]),
         (
             &["prune"],
-            &["no retention window is set, so nothing", "--retain 7d --redelivery 4d"],
+            &[
+                "no retention window is set, so nothing",
+                "--window billing=7d --redelivery 4d",
+            ],
         ),
         (
             &["prune", "--retain", "7d"],

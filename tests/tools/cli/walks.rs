@@ -19,7 +19,7 @@ use idem_tests::sites::{Site, assert_none_left, sites};
 use crate::db::Db;
 use operator::Operator;
 
-const PRUNE: &str = "prune --retain 7d --redelivery 4d";
+const PRUNE: &str = "prune --window billing=7d --redelivery 4d";
 
 /// The files in `commands` whose failures those commands never return.
 const OTHER_COMMANDS: [&str; 6] = ["claim", "completions", "console", "forget", "man", "schema"];

@@ -35,7 +35,7 @@ pub(super) async fn check<DB: Backend>(
         .cloned()
         .collect();
     for named in args.windows.consumers() {
-        if known.iter().any(|name| name == named) {
+        if unnamed.is_empty() || known.iter().any(|name| name == named) {
             continue;
         }
         if let Some(meant) = text::nearest(named, &unnamed) {

@@ -1,8 +1,9 @@
 //! Reports what `idem prune --dry-run` would remove.
 
-use idem::retention::Due;
+use idem::retention::{Due, Retain};
 use serde::Serialize;
 
+use super::skipped;
 use crate::failure::Failure;
 use crate::report::Report;
 use crate::text::{self, Align};
@@ -16,6 +17,7 @@ struct Preview<'d> {
     /// once the previous version's dead letter is gone.
     letters: u64,
     consumers: Vec<DueDocument<'d>>,
+    without_window: &'d [String],
 }
 
 #[derive(Serialize)]
@@ -27,8 +29,14 @@ struct DueDocument<'d> {
 }
 
 /// Builds the output of `idem prune --dry-run`. `due` has each consumer's expired claims, and `letters` is the number
-/// of expired dead letters.
-pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
+/// of expired dead letters. `retain` is the value of `--retain`.
+pub(super) fn report(
+    due: &[Due],
+    letters: u64,
+    without_window: &[String],
+    retain: Option<Retain>,
+) -> Result<Report, Failure> {
+    let note = skipped::note(without_window, retain);
     let document = Preview {
         dry_run: true,
         claims: due.iter().map(|due| due.claims).sum(),
@@ -43,10 +51,14 @@ pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
                 oldest: due.oldest.as_deref(),
             })
             .collect(),
+        without_window,
     };
 
     if document.claims == 0 && letters == 0 {
-        return Report::new("nothing is past its window; nothing would be removed", &document);
+        return Report::new(
+            format!("nothing is past its window; nothing would be removed{note}"),
+            &document,
+        );
     }
 
     let mut table = text::Table::new(&[
@@ -72,6 +84,6 @@ pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
         _ => format!("{table}{claims} and {letters}"),
     };
 
-    let text = format!("{what} would be removed; nothing was changed (--dry-run)");
+    let text = format!("{what} would be removed; nothing was changed (--dry-run){note}");
     Report::new(text, &document)
 }

@@ -101,13 +101,16 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// # Pruning from cron
 ///
 /// ```sh
-/// idem prune --retain 30d --redelivery 8d --window ledger=forever --dry-run    # then again without --dry-run
+/// idem prune --window billing=30d --window ledger=forever --redelivery 8d --dry-run    # then again without --dry-run
 /// ```
 ///
 /// No pruner goes below the window that a handler has recorded, so neither `--retain` nor a canary with a shorter
 /// `retain` deletes its claims early. Only a window that names the consumer, in `--window` or `Pruner::window`, wins
-/// over the record, with a warning. **A handler without a record gets `--retain`, even if it is declared `"forever"`.**
-/// That is the case if its program is not a service, and does not call `idem::declare`.
+/// over the record, with a warning.
+///
+/// A handler only has a record if its program is a service, or calls `idem::declare`. `--retain` skips any other consumer, names
+/// it, and exits with 1. **[`default_window`](Pruner::default_window) does apply to it**, even if it belongs to another program,
+/// which declares it `"forever"`.
 ///
 /// # What is kept longer
 ///

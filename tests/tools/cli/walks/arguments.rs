@@ -12,7 +12,7 @@ pub(super) async fn prune(operator: &mut Operator, db: &Db) {
     );
     db.insert("billing", &["evt-1"], 30).await;
     operator.gets_there(
-        "prune --retain 7d --archive claims.csv",
+        "prune --window billing=7d --archive claims.csv",
         &["claims.csv", "redelivery window is not set"],
     );
     assert_eq!(db.claims().await, 0);
@@ -26,8 +26,8 @@ pub(super) async fn prune(operator: &mut Operator, db: &Db) {
     }
 
     db.insert("billing", &["evt-1"], 30).await;
-    let line = format!("{PRUNE} --window biling=60d");
-    let message = operator.fails(&line, 2, "`biling` has no claims", "if you mean that one");
+    let line = "prune --retain 7d --redelivery 4d --window biling=60d";
+    let message = operator.fails(line, 2, "`biling` has no claims", "if you mean that one");
     operator.succeeds(&line.replace("biling", quoted(&message).next().unwrap()));
     assert_eq!(db.claims().await, 1);
 }

@@ -49,7 +49,7 @@ impl<DB: Backend> Pruner<DB> {
         ledger.map_err(PruneError::Database)?;
 
         // Divide the expired claims into portions, and continue each search where the previous run ended it.
-        let portions = self.plan(&mut guard, &bounds, pruned).await;
+        let portions = self.plan(&mut guard, &windows, &bounds, pruned).await;
         let mut portions = ended(&mut guard, portions).await.map_err(failed)?;
         self.memory
             .resume(portions.iter_mut().filter_map(Portion::as_consumer_claims));
@@ -108,12 +108,19 @@ impl<DB: Backend> Pruner<DB> {
     ///
     /// Same as [`run_once`](Pruner::run_once).
     pub async fn preview(&self) -> Result<Vec<Due>, PruneError> {
+        let (due, _) = self.preview_with_skipped().await?;
+        Ok(due)
+    }
+
+    /// Like [`preview`](Self::preview), and also returns the consumers that have claims but no window.
+    #[doc(hidden)]
+    pub async fn preview_with_skipped(&self) -> Result<(Vec<Due>, Vec<String>), PruneError> {
         self.windows.check()?;
         let mut guard = self.connect().await?;
-        let bounds = Bounds::new(&self.check_tables(&mut guard).await?);
-        let due = due(&mut guard, &bounds).await;
+        let windows = self.check_tables(&mut guard).await?;
+        let due = due(&mut guard, &Bounds::new(&windows)).await;
         let backlog = ended(&mut guard, due).await.map_err(failed)?;
-        Ok(backlog.due)
+        Ok((backlog.due, windows.without_window(&backlog.consumers)))
     }
 
     /// Checks that the tables are safe to prune, and returns the retention periods for this run: the configured ones,
@@ -147,6 +154,7 @@ impl<DB: Backend> Pruner<DB> {
     async fn plan(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,
+        windows: &Windows,
         bounds: &Bounds,
         pruned: &mut Pruned,
     ) -> sqlx::Result<Vec<DB::Portion>> {
@@ -156,7 +164,7 @@ impl<DB: Backend> Pruner<DB> {
         begin(guard, DB::PRUNING.begin_search).await?;
         let plan = guard.run(|conn| async {
             let consumers = &DB::consumers_with_claims(conn).await?;
-            pruned.without_window = self.windows.without_window(consumers);
+            pruned.without_window = windows.without_window(consumers);
             let portions = match bounds.shortest() {
                 Some(_) => DB::plan_pruning(conn, Scope { bounds, consumers }, self.full_chunk(bounds).claims).await?,
                 // No retention period is finite, so nothing can expire.
