@@ -3,6 +3,7 @@
 mod body;
 mod message;
 pub(crate) mod mode;
+mod outcome;
 mod route;
 mod secrets;
 mod senders;

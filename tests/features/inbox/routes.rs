@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime};
 use idem::replicas::Replicas;
 use idem::{DeadLetters, Event};
 use idem_consume::Service;
-use idem_consume::service::Harness;
+use idem_consume::service::{Harness, MessageId};
 use idem_tests::consuming::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Db;
 use super::webhook_edges::{stripe, stripe_event};
-use super::world::{Running, Script, World, book, mail, numbered};
+use super::world::{Running, Script, World, book, mail, numbered, refusal};
 
 /// Stores a message that is not a job, as a webhook or the relay does.
 async fn post(world: &World, kind: &str, id: &str) {
@@ -48,6 +48,26 @@ async fn until_ignored(world: &World, count: u64) {
 
 fn with_stripe(world: &World) -> Service<Db, Script> {
     world.short_form().serve("127.0.0.1:0", ()).webhook("/", stripe())
+}
+
+#[idem::idempotent(key = "id", consumer = "briefs", redelivery = "1h", retain = "2d")]
+async fn brief(_: &mut idem::Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn p7_a_handler_that_forgets_a_webhook_while_its_sender_retries_is_refused() {
+    let world = World::new().await;
+    let refusal = refusal(with_stripe(&world).on("stripe:invoice.paid", brief)).await;
+    let what = "may retry for 3d, but `brief` keeps its claims for 2d";
+    assert!(
+        refusal.contains(what) && refusal.contains("retain = \"14d\""),
+        "{refusal}"
+    );
+
+    let running = Running::start(with_stripe(&world).on("stripe:invoice.paid", book).on("job", brief));
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    running.stop().await;
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use http_body_util::BodyExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use crate::inbox::webhook::traffic::{Outcome, Refusal};
+use crate::inbox::webhook::outcome::{Outcome, Refusal};
 
 /// How long a sender may take to send the body.
 const UPLOAD: Duration = Duration::from_secs(30);

@@ -25,9 +25,10 @@ use crate::inbox::statement::{LATE, MOST_REQUESTS, bounded};
 use crate::inbox::webhook::body::{BodyBudget, too_large};
 use crate::inbox::webhook::message::{self, RequestBody};
 use crate::inbox::webhook::mode::{self, Admission};
+use crate::inbox::webhook::outcome::{Outcome, Refusal};
 use crate::inbox::webhook::senders::Sender;
 use crate::inbox::webhook::strays::Routed;
-use crate::inbox::webhook::traffic::{Outcome, Refusal, Traffic};
+use crate::inbox::webhook::traffic::Traffic;
 use crate::inbox::webhook::verified::{Acceptance, Rejection};
 use crate::inbox::webhook::{Check, DEFAULT_MAX_BYTES, Webhook};
 
@@ -95,7 +96,7 @@ impl<DB: Backend> Endpoint<DB> {
             webhook.kind(),
             webhook.max_bytes,
             webhook.livemode,
-            move |headers| scheme.is_some_and(|scheme| scheme.require_signature(headers).is_ok()),
+            scheme,
         );
         for doubt in &webhook.doubts {
             let what = format!(

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
-use crate::inbox::webhook::traffic::{Outcome, Refusal};
+use crate::inbox::webhook::outcome::{Outcome, Refusal};
 use crate::inbox::webhook::verified::Verified;
 use crate::message::id::Id;
 
@@ -38,6 +38,16 @@ struct SignatureHeaders<'a> {
 }
 
 impl Sender {
+    /// For how long after an event the sender may send it again.
+    pub(super) fn retries(self) -> Duration {
+        match self {
+            // The schedule that the standard recommends ends after 75 hours and 35 minutes.
+            Self::Standard => Duration::from_hours(76),
+            // GitHub only redelivers on request, as scripts do after an outage.
+            Self::Stripe | Self::GitHub => Duration::from_hours(72),
+        }
+    }
+
     pub(super) fn require_signature(self, headers: &HeaderMap) -> Result<(), Refusal> {
         self.signed(headers).map(drop).ok_or_else(no_signature)
     }

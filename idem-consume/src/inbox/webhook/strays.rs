@@ -10,7 +10,8 @@ use axum::response::Response;
 use idem::Backend;
 use sqlx::Pool;
 
-use crate::inbox::webhook::traffic::{Outcome, Refusal, Traffic};
+use crate::inbox::webhook::outcome::{Outcome, Refusal};
+use crate::inbox::webhook::traffic::Traffic;
 
 type Routes = Arc<[Arc<Traffic>]>;
 
@@ -35,7 +36,7 @@ async fn count(State(routes): State<Routes>, request: Request, next: Next) -> Re
     let path = request.uri().path().to_owned();
     let is_alike = |own: &str| own.trim_matches('/').eq_ignore_ascii_case(path.trim_matches('/'));
     let by_path = routes.iter().find(|route| route.route().split(' ').any(is_alike));
-    let by_signature = routes.iter().find(|route| (route.has_signature)(request.headers()));
+    let by_signature = routes.iter().find(|route| route.has_signature(request.headers()));
 
     let response = next.run(request).await;
     if response.extensions().get::<Routed>().is_some() {

@@ -14,62 +14,11 @@ use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::health::finding::Finding;
+use crate::inbox::webhook::outcome::{Outcome, Refusal};
+use crate::inbox::webhook::senders::Sender;
 use crate::log::{Limiter, announce, shown};
 
 pub(crate) const KEY: &str = "webhook-key";
-
-/// How a request has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Outcome {
-    Accepted,
-    /// The request is authentic, but it is a test event under `livemode(true)`.
-    OtherMode,
-    NoSignature,
-    WrongSignature,
-    TooOld,
-    Malformed,
-    TooLarge,
-    Incomplete,
-    /// The request looks like one of this sender's, but no route has its path.
-    WrongPath,
-    Busy,
-    Unavailable,
-}
-
-impl Outcome {
-    /// Returns the outcome's name, as used in the metrics' label and in the status that the process writes to the
-    /// database.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Accepted => "accepted",
-            Self::OtherMode => "other_mode",
-            Self::NoSignature => "no_signature",
-            Self::WrongSignature => "wrong_signature",
-            Self::TooOld => "too_old",
-            Self::Malformed => "malformed",
-            Self::TooLarge => "too_large",
-            Self::Incomplete => "incomplete",
-            Self::WrongPath => "wrong_path",
-            Self::Busy => "busy",
-            Self::Unavailable => "unavailable",
-        }
-    }
-}
-
-/// Why a request was not stored.
-pub(super) struct Refusal {
-    pub(super) outcome: Outcome,
-    pub(super) why: String,
-}
-
-impl Refusal {
-    pub(super) fn new(outcome: Outcome, why: impl Into<String>) -> Self {
-        Self {
-            outcome,
-            why: why.into(),
-        }
-    }
-}
 
 /// One webhook route's request counts and warnings. A service reads them for its health check, and for the status that
 /// it writes to the database.
@@ -78,8 +27,8 @@ pub(crate) struct Traffic {
     pub(crate) sender: Option<String>,
     pub(crate) max_bytes: usize,
     livemode: Option<bool>,
-    /// Whether a request has the signature header of this route's sender, if that is built in.
-    pub(super) has_signature: Box<dyn Fn(&HeaderMap) -> bool + Send + Sync>,
+    /// The route's sender, if that is built in.
+    built_in: Option<Sender>,
     /// The sender's name or kind, which stands for the route until its path is known.
     label: String,
     /// The route's path, or its paths with spaces between them. axum only reveals it at the first request.
@@ -111,6 +60,17 @@ struct Tally {
 struct Registry(Mutex<Vec<Weak<Traffic>>>);
 
 impl Traffic {
+    /// Whether a request has the signature header of this route's sender, if that is built in.
+    pub(super) fn has_signature(&self, headers: &HeaderMap) -> bool {
+        self.built_in
+            .is_some_and(|sender| sender.require_signature(headers).is_ok())
+    }
+
+    /// For how long the sender may send an event again, if it is built in.
+    pub(crate) fn retries(&self) -> Option<Duration> {
+        self.built_in.map(Sender::retries)
+    }
+
     /// Creates a route's counters, and registers them with the pool. A service on that pool finds them there, whichever
     /// router serves the route.
     pub(super) fn register<DB: Backend>(
@@ -120,14 +80,14 @@ impl Traffic {
         kind: &str,
         max_bytes: usize,
         livemode: Option<bool>,
-        has_signature: impl Fn(&HeaderMap) -> bool + Send + Sync + 'static,
+        built_in: Option<Sender>,
     ) -> Arc<Self> {
         let traffic = Arc::new(Self {
             inbox: inbox.to_owned(),
             sender: sender.map(str::to_owned),
             max_bytes,
             livemode,
-            has_signature: Box::new(has_signature),
+            built_in,
             label: sender.unwrap_or(kind).to_owned(),
             path: OnceLock::new(),
             state: Mutex::default(),

@@ -45,7 +45,7 @@ impl Judge {
 
     /// Fails with all findings that are errors and are not waived, and shows the other findings in the health. Each
     /// item is a check's name, the severity, and the finding.
-    pub(super) fn judge(
+    pub(in crate::service) fn judge(
         &self,
         findings: impl Iterator<Item = (&'static str, Severity, impl Display)>,
     ) -> Result<(), Error> {
