@@ -32,7 +32,7 @@ pub(crate) use crate::args::written::ExprWithText;
 /// One argument: its name, an example of it for error messages, and the function that reads its value into [`Args`].
 type Row = (&'static str, &'static str, fn(&mut Args, &mut Reader<'_, '_>));
 
-const ARGUMENTS: [Row; 27] = [
+const ARGUMENTS: [Row; 28] = [
     ("key", "key = \"event.id\"", |args, reader| {
         args.key = reader.expression_with_text();
     }),
@@ -106,6 +106,9 @@ const ARGUMENTS: [Row; 27] = [
     }),
     ("allow_pool", "allow_pool", |_, reader| {
         reader.flag(" to permit a pool among the parameters");
+    }),
+    ("allow_lock", "allow_lock", |_, reader| {
+        reader.flag(" to permit a lock in the body that guards no rows");
     }),
     ("allow_shared_consumer", "allow_shared_consumer", |_, reader| {
         reader.flag(" on each handler that shares its consumer's name on purpose");
@@ -220,6 +223,12 @@ impl Args {
 
     pub(crate) fn has(&self, name: &str) -> bool {
         self.written(name).is_some()
+    }
+
+    /// Returns the names and the expressions of `key` and `business_key`, as far as they are present.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&'static str, &Expr)> {
+        let key = self.key.iter().map(|key| ("key", &key.expression));
+        key.chain(self.business_key.iter().map(|key| ("business_key", key)))
     }
 
     /// Returns these two arguments in source order, or `None` unless both are present.

@@ -10,15 +10,21 @@ pub(crate) mod captures;
 mod combinations;
 pub(crate) mod effects;
 mod expression;
+pub(crate) mod fallbacks;
+mod generics;
+pub(crate) mod isolation;
+mod locks;
 mod mentions;
 mod names;
 mod pool;
+mod randomness;
 mod received;
 pub(crate) mod route;
 mod scope;
 pub(crate) mod state;
+mod templates;
+mod unused;
 pub(crate) mod variables;
-pub(crate) mod warnings;
 mod windows;
 
 use crate::check::batch::Batch;
@@ -39,7 +45,10 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     }
     // A key that is only a random value mentions no parameter either, and one error for it is enough.
     if errors.is_empty() {
-        warnings::keys::refuse(args, errors);
+        templates::check(args, errors);
+        randomness::check(args, errors);
+        fallbacks::check(args, errors);
+        generics::check(args, handler, batch.as_ref(), errors);
     }
     // Refuse mutable parameters if `coalesce` or `retries` may run the body again, because the second run would see the
     // first run's changes. Skip `coalesce` with `each`, since `combinations::check` refuses that pair.
@@ -53,5 +62,11 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     received::check(args, handler, errors);
     route::check(args, handler, errors);
     windows::check(args, errors);
+    // Another error may explain what seems wrong with the body.
+    if errors.is_empty() && !handler.has_unparsed_body() {
+        unused::check(handler, errors);
+        locks::check(args, handler, errors);
+        isolation::check(args, handler, errors);
+    }
     batch
 }

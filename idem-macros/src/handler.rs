@@ -5,7 +5,10 @@ use quote::{ToTokens, quote};
 use syn::{Attribute, Expr, FnArg, Ident, ItemFn, Pat, ReturnType, Signature, Stmt, Token, TraitItemFn, Type};
 
 use crate::errors::Errors;
-use crate::types::{find_impl_trait, future_output, is_not_a_result, returns_boxed_future, static_lifetime, text};
+use crate::types::{
+    find_impl_trait, future_output, generic_types, is_not_a_result, last_segment, returns_boxed_future,
+    static_lifetime, text,
+};
 
 mod effects;
 pub(crate) mod misplaced;
@@ -95,6 +98,7 @@ impl Handler {
         // false, which keeps the signature from being rewritten.
         let errors_before = errors.count();
         check_kind(&item.sig, errors);
+        check_outcome(&item, errors);
         let transaction = transaction::find(&mut item.sig, errors);
 
         Self {
@@ -219,6 +223,7 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
 
     match &signature.output {
         ReturnType::Default => errors.at(name, no_result("()")),
+        ReturnType::Type(_, ty) if let Some(value) = outcome_value(ty) => errors.at(ty, own_outcome(value)),
         ReturnType::Type(_, ty) if is_not_a_result(ty) => errors.at(ty, no_result(&text(ty))),
         ReturnType::Type(_, ty) => {
             if let Some(hidden) = find_impl_trait(ty) {
@@ -236,5 +241,39 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
 fn no_result(value: &str) -> String {
     format!(
         "a handler returns a `Result`: `Ok` commits and lets the message be acknowledged, `Err` rolls back and lets it be redelivered; write `-> Result<{value}, sqlx::Error>`, or your own error type with `From<idem::Error>`"
+    )
+}
+
+/// Refuses a handler that wraps its own value in an `Outcome`. One that passes on the outcome of another handler is fine.
+fn check_outcome(item: &ItemFn, errors: &mut Errors) {
+    let ReturnType::Type(_, result) = &item.sig.output else {
+        return;
+    };
+    let outcome = last_segment(result).and_then(|segment| generic_types(segment).next());
+    let Some(value) = outcome.and_then(outcome_value) else {
+        return;
+    };
+    if let Some(Stmt::Expr(Expr::Call(last), None)) = item.block.stmts.last()
+        && text(&last.func) == "Ok"
+        && let returned = text(&last.args)
+        && (returned == "()" || returned.contains("Outcome::Processed"))
+    {
+        errors.at(outcome, own_outcome(value));
+    }
+}
+
+/// Returns the `T` of a type that is written as idem's `Outcome<T>`.
+fn outcome_value(ty: &Type) -> Option<&Type> {
+    let name = text(ty);
+    if !name.starts_with("Outcome<") && !name.starts_with("idem::Outcome<") {
+        return None;
+    }
+    generic_types(last_segment(ty)?).next()
+}
+
+fn own_outcome(value: &Type) -> String {
+    format!(
+        "the attribute adds the `Outcome` for the handler's callers, so the handler returns its plain value; write `-> Result<{}, sqlx::Error>`, or your own error type, and end the body with `Ok(value)`",
+        text(value)
     )
 }

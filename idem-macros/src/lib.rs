@@ -37,7 +37,7 @@ mod types;
 /// | How does the delivery run? | `isolation`, `retries`, `each`, `coalesce` |
 /// | What if it keeps failing? | `attempts`, `timeout`, `backoff`, `letter_retain`, `received` |
 /// | How long are claims kept? | `retain`, `redelivery`, `business_retain`, `time`, `from_plain` |
-/// | How does it fit your code? | `pool`, `allow_pool`, `allow_shared_consumer`, `keep_type`, `crate` |
+/// | How does it fit your code? | `pool`, `allow_pool`, `allow_lock`, `allow_shared_consumer`, `keep_type`, `crate` |
 ///
 /// A parameter under `#[effect(..)]` gets the result of a call to another system, as the module `idem::effects` explains.
 ///
@@ -65,7 +65,7 @@ mod types;
 /// | the key mentions no parameter | A constant makes every message a duplicate of the first. Build the key from the message. |
 /// | the key names …, which is not a parameter | A typo; the message names the nearest parameter. |
 /// | `Option<String>` (or a float, `bool`, a struct) cannot be the key | Name the field that identifies the message. If it may be missing, handle such messages before the handler, or add a `business_key`. |
-/// | writes through a pool bypass the transaction | Use the transaction parameter, or `allow_pool` for reads. For a pool in your state or SeaORM's `DatabaseConnection`, this is a warning about a deprecated method. |
+/// | writes through a pool bypass the transaction | Use the transaction parameter, or `allow_pool` for reads. This includes a pool in your state, and SeaORM's `DatabaseConnection`. |
 /// | the handler's error type cannot carry the library's own errors | Add `#[error("delivery failed: {0}")] Delivery(#[from] idem::Error)` to it. |
 /// | cannot take a transaction from … | Pass `&pool`, `&mut connection` or `&mut transaction`, of the handler's database. |
 /// | the same, although you pass `&pool`; or a mismatch between two types of the same name | You may have two versions of sqlx. Check with `cargo tree -d \| grep sqlx`, and upgrade to sqlx 0.9. |
@@ -79,7 +79,6 @@ mod types;
 /// | lifetime may not live long enough (in `once`) | Write an async closure, `async \|tx: &mut PgConnection\| { … }`, not a closure that returns an async block. |
 /// | type annotations needed (in `once`, `replay`, `savepoint`, `retry`, or the closures of a `Proof`) | Name the error: `Ok::<_, sqlx::Error>(())`. |
 /// | the trait bound `&mut Tx<…>: Executor` is not satisfied | sqlx has its feature `derive` without `macros`. Enable `macros`, or write `&mut **tx`. |
-/// | no method named `publish` found for `&mut PgConnection` | Only a `Tx` publishes: declare `tx: &mut Tx<Postgres>`. |
 /// | axum's `Handler<_, _>` is not satisfied | A handler is not a route. Write `post(endpoint(&pool, handler))` for requests, or pass it to `on` for messages and webhooks. |
 /// | patterns `Replayed(_)` and `Stale` not covered | They only occur with `replay` and `version`. `_ =>` acknowledges them like a duplicate. |
 /// | method has 1 type parameter but its trait declaration has 0 | The transaction parameter is generic for callers; `pool = "self.pool"` removes it. |

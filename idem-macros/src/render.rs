@@ -8,6 +8,7 @@ use syn::{AttrStyle, FnArg, ItemFn, ReturnType, Type, parse_quote};
 use crate::args::{Args, ArgumentSpans};
 use crate::check::batch::Batch;
 use crate::check::captures;
+use crate::check::isolation::late_levels;
 use crate::check::variables::{self, Variable};
 use crate::handler::{Handler, Transaction};
 use crate::types;
@@ -20,12 +21,12 @@ mod lifetimes;
 mod message;
 mod parameters;
 mod pools;
+mod probes;
 mod register;
 mod returns;
 mod run;
 pub(crate) mod runtime_path;
 mod signature;
-mod warnings;
 
 use crate::render::run::RunPrinter;
 use crate::render::runtime_path::{RuntimePath, own};
@@ -103,12 +104,14 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         .written("time")
         .and_then(|at| by_day(at.span(), &transaction.ty, runtime));
 
-    // `pools` makes rustc warn if the body uses a pool. `steps` claims the message, runs the body, and commits.
-    let pools = pools::warnings(handler, args, runtime);
+    // `pools` makes rustc refuse a body that uses a pool. `steps` claims the message, runs the body, and commits.
+    let pools = pools::refusals(handler, args, runtime);
     let steps = steps(&delivery);
-    let fallbacks = warnings::fallbacks(args, batch, runtime);
-    let warnings = crate::check::warnings::find(handler, args);
-    let warnings = warnings.iter().map(warnings::deprecated_use);
+    let publish_hint = probes::publish_hint(handler, transaction, runtime);
+    let fallbacks = probes::fallbacks(args, batch, runtime);
+    // `key` is only missing after an error, which leaves `isolation` out too.
+    let late_levels = key.map_or_default(|_| late_levels(args, handler));
+    let warnings = late_levels.into_iter().map(probes::warning);
 
     let mut lints = TokenStream::new();
     if types::lacks_lifetime(&transaction.ty) {
@@ -121,6 +124,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     let mut block = Group::new(
         Delimiter::Brace,
         quote! {
+            #publish_hint
             #register
             #(#proofs)*
             let #failed = #convert;
@@ -168,12 +172,19 @@ fn steps(delivery: &DeliveryPrinter<'_>) -> TokenStream {
         delivery.once()
     };
     let count = delivery.count();
+
+    // After an error in the arguments, do not add one about a value under `keep_type`, since that flag may have to go.
+    let mut result = quote!(#ended.#outcome());
+    if args.key.is_none() && args.has("keep_type") {
+        let private = runtime.path();
+        result = quote!(let _ = #ended.outcome(); #private::returns());
+    }
     quote! {
         #message
         #deliver
         #count
         #runs.end().await;
-        #ended.#outcome()
+        #result
     }
 }
 

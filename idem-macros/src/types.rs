@@ -1,10 +1,12 @@
 //! Recognises types, such as transactions and pools, by how they are written. A macro has no type information.
 
+use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
 use syn::{
-    GenericArgument, Lifetime, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeImplTrait, TypeParamBound,
+    GenericArgument, Lifetime, LitStr, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeImplTrait,
+    TypeParamBound,
 };
 
 /// Whether the type is written like a connection or a transaction, including those that [`unsupported`] refuses.
@@ -301,6 +303,19 @@ pub(crate) fn text(tokens: impl ToTokens) -> String {
         text = text.replace(spaced, tight);
     }
     text
+}
+
+/// Collects each string, also from the arguments of macros such as `query!`.
+pub(crate) fn strings(tokens: TokenStream) -> Vec<LitStr> {
+    let mut found = Vec::new();
+    for token in tokens {
+        match token {
+            TokenTree::Group(group) => found.extend(strings(group.stream())),
+            TokenTree::Literal(literal) => found.extend(syn::parse2::<LitStr>(literal.to_token_stream())),
+            TokenTree::Ident(_) | TokenTree::Punct(_) => {}
+        }
+    }
+    found
 }
 
 /// Returns each variable that a pattern binds.

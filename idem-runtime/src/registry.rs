@@ -70,6 +70,8 @@ pub struct Handler {
     /// Whether the handler has both `coalesce` and `allow_pool`.
     pub(crate) coalesces_with_pool: bool,
     pub(crate) allows_shared_consumer: bool,
+    /// The strings that are written in the expressions of its keys.
+    pub(crate) words_in_keys: &'static [&'static str],
     /// The attribute's optional arguments as they are written, for a service's report.
     #[doc(hidden)]
     pub arguments: &'static [(&'static str, &'static str)],
@@ -157,6 +159,7 @@ impl Handler {
             group_isolation: None,
             coalesces_with_pool: false,
             allows_shared_consumer: false,
+            words_in_keys: &[],
             arguments: &[],
             normal_form: &[],
             effect_facts: &[],
@@ -268,6 +271,12 @@ impl Handler {
     #[must_use]
     pub const fn allow_shared_consumer(mut self) -> Self {
         self.allows_shared_consumer = true;
+        self
+    }
+
+    #[must_use]
+    pub const fn words_in_keys(mut self, words: &'static [&'static str]) -> Self {
+        self.words_in_keys = words;
         self
     }
 

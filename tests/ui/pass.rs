@@ -19,6 +19,7 @@ cases! {
     effects = "effects.rs",
     errors = "errors.rs",
     generics = "generics.rs",
+    harmless_neighbours = "harmless-neighbours.rs",
     methods = "methods.rs",
     patterns = "patterns.rs",
     pool_in_a_trait = "pool-in-a-trait.rs",

@@ -1,4 +1,4 @@
-//! Compile-time messages are a feature: each file in `args`, `effects`, `service`, `signature`, `types` and `warnings` must be
+//! Compile-time messages are a feature: each file in `args`, `body`, `effects`, `service`, `signature`, `types` and `warnings` must be
 //! refused with exactly the text beside it. To accept changed messages after reading them:
 //! `TRYBUILD=overwrite cargo test -p idem-ui-tests`. The package in `basics` has ten more cases.
 
@@ -7,7 +7,7 @@ use std::{fs, io};
 #[test]
 fn invalid_programs_fail_to_compile_with_the_expected_errors() {
     let cases = trybuild::TestCases::new();
-    for group in ["args", "effects", "service", "signature", "types", "warnings"] {
+    for group in ["args", "body", "effects", "service", "signature", "types", "warnings"] {
         cases.compile_fail(format!("{group}/*.rs"));
     }
 }

@@ -23,7 +23,9 @@ use crate::service::extract::{FromMessage, Scope};
 #[diagnostic::on_unimplemented(
     message = "this is not a handler that a router can call",
     label = "expected an `#[idempotent]` function, with the transaction first and at most eight more parameters",
-    note = "pass the function's name, without calling it; it cannot have `pool`"
+    note = "pass the function's name, without calling it; it cannot have `pool`",
+    note = "settings such as `rate_of` take that function too, and not its consumer's name",
+    note = "a method cannot be a handler; write a function whose parameter `State(app): State<App>` replaces `self`"
 )]
 pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.

@@ -29,6 +29,23 @@ use crate::service::routes::Routes;
 use crate::service::schedule::edits::LONGEST_SLEEP;
 use crate::service::schedule::times::{MOST_TICKS, Times};
 
+/// When a schedule ticks: a cron expression as text.
+#[diagnostic::on_unimplemented(
+    message = "a schedule takes a type of message and a cron expression, and no handler",
+    label = "expected text such as `\"0 3 * * *\"`",
+    note = "name the tick's type, and give it a route: `.schedule(\"nightly\", \"0 3 * * *\").on(\"nightly\", handler)`"
+)]
+pub trait Cron {
+    fn into_text(self) -> String;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Into<String>> Cron for T {
+    fn into_text(self) -> String {
+        self.into()
+    }
+}
+
 impl<DB: Backend, S> Service<DB, S> {
     /// Adds a message of this type to the service's inbox at each tick of a cron expression, such as `0 3 * * *`. A sixth
     /// field at the front gives seconds. Times are in UTC, unless the expression begins with a zone, as in
@@ -79,10 +96,10 @@ impl<DB: Backend, S> Service<DB, S> {
     /// or a step in its time keeps its pace, so it also ticks in a repeated hour.
     ///
     /// All services that schedule one type in one inbox need the same expressions. A different one counts as an edit.
-    pub fn schedule(self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
+    pub fn schedule(self, kind: impl Into<String>, cron: impl Cron) -> Self {
         self.add_schedule(ScheduleSettings {
             kind: kind.into(),
-            cron: cron.into(),
+            cron: cron.into_text(),
             skips_if_busy: false,
             most_ticks: 1,
         })
@@ -90,10 +107,10 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Like [`schedule`](Self::schedule), but skips a tick if an earlier one of this type is still in the inbox, because it
     /// is running or waits for its turn or a retry. A skipped tick is not made up for.
-    pub fn schedule_unless_busy(self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
+    pub fn schedule_unless_busy(self, kind: impl Into<String>, cron: impl Cron) -> Self {
         self.add_schedule(ScheduleSettings {
             kind: kind.into(),
-            cron: cron.into(),
+            cron: cron.into_text(),
             skips_if_busy: true,
             most_ticks: 1,
         })
@@ -114,10 +131,10 @@ impl<DB: Backend, S> Service<DB, S> {
     ///     service.schedule_with_backfill("daily.report", "0 3 * * *", 30)
     /// }
     /// ```
-    pub fn schedule_with_backfill(self, kind: impl Into<String>, cron: impl Into<String>, limit: usize) -> Self {
+    pub fn schedule_with_backfill(self, kind: impl Into<String>, cron: impl Cron, limit: usize) -> Self {
         self.add_schedule(ScheduleSettings {
             kind: kind.into(),
-            cron: cron.into(),
+            cron: cron.into_text(),
             skips_if_busy: false,
             most_ticks: limit,
         })

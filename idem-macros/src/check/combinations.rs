@@ -14,7 +14,7 @@ const CONFLICTS: [(&str, &str, &str); 17] = [
     (
         "keep_type",
         "replay",
-        "the handler has no value to replay; leave `replay` out",
+        "a replayed value comes in an `Outcome`, which `keep_type` removes; leave `keep_type` out if the handler returns a value, and otherwise leave `replay` out",
     ),
     (
         "version",

@@ -1,6 +1,6 @@
 //! Finds the places where a body may reach a pool through its parameters, and where it consumes a parameter.
 //!
-//! Such a pool only causes a warning, because the body may only read through it.
+//! A body that only reads through such a pool says so with `allow_pool`.
 //!
 //! The expansion repeats each suspect expression outside the body, where the type checker examines it. That copy must
 //! always compile. So this skips a name that the body may have rebound, and code under an attribute such as `cfg`.
@@ -321,7 +321,7 @@ impl Visit<'_> for Finder {
             && call.args.len() == 1
             && self.takes_pool(call, &call.args[0])
         {
-            // Do not warn twice of a getter in this call's argument.
+            // Do not report a getter in this call's argument twice.
             if matches!(self.found[earlier..], [.., Suspect::Getter(..)]) {
                 self.found.pop();
             }

@@ -298,7 +298,7 @@ pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> Toke
             checks.push((at.span(), quote!(#provider.outlasts(#length)), text));
         } else if effect.args.find.is_none() {
             let text = format!(
-                "the broker may redeliver for {text}, but the provider forgets a key sooner, so a late redelivery cannot tell whether `{name}` happened; add `find = \"stripe.find(key)\"`, or shorten `redelivery`"
+                "the broker may redeliver for {text}, but the provider forgets a key sooner, so a late redelivery cannot tell whether `{name}` happened; add `find = \"stripe.find(key)\"`, which asks the provider"
             );
             checks.push((via.span(), quote!(!#provider.forgets_within(#length)), text));
         }

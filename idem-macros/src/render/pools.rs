@@ -1,6 +1,6 @@
-//! Prints the code that makes rustc warn about a pool in the handler's state, and refuse a consumed parameter.
+//! Prints the code that makes rustc refuse a pool in the handler's state, and a consumed parameter.
 
-use proc_macro2::{Ident, Span, TokenStream};
+use proc_macro2::{Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::Block;
 use syn::spanned::Spanned as _;
@@ -8,14 +8,15 @@ use syn::spanned::Spanned as _;
 use crate::args::Args;
 use crate::check::state::{Suspect, consumed, suspects};
 use crate::handler::{Effect, Handler};
+use crate::render::probes::refusal;
 use crate::render::runtime_path::RuntimePath;
 
-/// Generates a block that makes rustc warn about each pool that the body reaches through a parameter.
+/// Generates a block that makes rustc refuse each pool that the body reaches through a parameter.
 ///
 /// The block never runs. It ends in `return`, so that its raw pointers do not keep the parameters in the handler's
 /// future.
-pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
-    // Add no warning if the user allowed pools, or after an error, which `args.key` being `None` indicates. That error
+pub(super) fn refusals(handler: &Handler, args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
+    // Add nothing if the user allowed pools, or after an error, which `args.key` being `None` indicates. That error
     // might be about the same pool.
     if args.has("allow_pool") || args.key.is_none() {
         return None;
@@ -26,20 +27,14 @@ pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) ->
         return None;
     }
 
-    let used = |span: &Span| Ident::new("used", *span);
+    let refuse = |class, span: &Span| refusal("refuse_pool", &class, *span, runtime);
     let probes = suspects.iter().map(|suspect| match suspect {
-        Suspect::Evident(span) => {
-            let used = used(span);
-            quote!(#private::pools::evident().#used();)
-        }
-        Suspect::Place(place, span) => {
-            let used = used(span);
-            quote!(#private::pools::probe(&raw const #place).#used();)
-        }
+        Suspect::Evident(span) => refuse(quote!(#private::pools::Evident), span),
+        Suspect::Place(place, span) => refuse(quote!(#private::pools::probe(&raw const #place).classify()), span),
         // A getter may consume its receiver, so give it a branch of its own.
         Suspect::Getter(call, span) => {
-            let used = used(span);
-            quote!(if false { #private::pools::returned(#call).#used(); return #private::returns(); })
+            let probe = refuse(quote!(#private::pools::returned(#call).classify()), span);
+            quote!(if false { #probe return #private::returns(); })
         }
     });
     Some(quote!(if false { #(#probes)* return #private::returns(); }))

@@ -6,6 +6,7 @@ use quote::quote;
 use syn::ext::IdentExt;
 
 use crate::args::{Args, Backoff, ExprWithText, Window};
+use crate::check::fallbacks;
 use crate::handler::{Effect, Handler};
 use crate::normal_form;
 use crate::render::effects::constant;
@@ -41,6 +42,10 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
             let method = Ident::new(argument, Span::call_site());
             builder.extend(quote!(.#method()));
         }
+    }
+    let words = fallbacks::own_words(args);
+    if !words.is_empty() {
+        builder.extend(quote!(.words_in_keys(&[#(#words),*])));
     }
     if let Some(time) = &args.time {
         let time = &time.text;

@@ -1,7 +1,7 @@
-//! Warns of a key that falls back to a constant, unless that is empty, and so refused.
+//! Refuses a key that falls back to the default of its type, unless that is empty, and so fails each delivery.
 //!
 //! Each type here derefs to the next, and method resolution stops at the first whose bound the key meets. Only the last
-//! one's method is deprecated.
+//! one's method returns a type that is refused.
 #![allow(clippy::unused_self, reason = "the receiver selects the method")]
 
 use std::marker::PhantomData;
@@ -14,7 +14,9 @@ pub fn probe<K: ?Sized>(_: &K) -> Text<K> {
 pub struct Text<K: ?Sized>(Bytes<K>);
 
 impl<K: AsRef<str> + ?Sized> Text<K> {
-    pub fn fallback_merges_messages(&self) {}
+    pub fn classify(&self) -> Empty {
+        Empty
+    }
 }
 
 impl<K: ?Sized> Deref for Text<K> {
@@ -28,7 +30,9 @@ impl<K: ?Sized> Deref for Text<K> {
 pub struct Bytes<K: ?Sized>(PhantomData<fn(&K)>);
 
 impl<K: Deref<Target = [u8]> + ?Sized> Bytes<K> {
-    pub fn fallback_merges_messages(&self) {}
+    pub fn classify(&self) -> Empty {
+        Empty
+    }
 }
 
 impl<K: ?Sized> Deref for Bytes<K> {
@@ -39,11 +43,24 @@ impl<K: ?Sized> Deref for Bytes<K> {
     }
 }
 
+pub struct Empty;
+
 pub struct Constant;
 
 impl Constant {
-    #[deprecated(
-        note = "all messages that lack an id get the same key from this fallback, so only the first is processed, and the others are skipped as duplicates; handle such a message before you call the handler"
-    )]
-    pub fn fallback_merges_messages(&self) {}
+    pub fn classify(&self) -> Self {
+        Self
+    }
 }
+
+#[diagnostic::on_unimplemented(
+    message = "all messages that lack an id get the same key from this fallback, so all but the first are lost",
+    label = "this falls back to the default of its type",
+    note = "reject such a message before you call the handler, and use the id itself; messages that have an id keep their claims"
+)]
+pub trait IsEmpty {}
+
+#[diagnostic::do_not_recommend]
+impl IsEmpty for Empty {}
+
+pub fn refuse_constant(_: impl IsEmpty) {}

@@ -1,5 +1,5 @@
-//! Warns if a handler's body can reach a pool through its state, since writes through a pool are outside the delivery's
-//! transaction. A macro cannot emit a warning, so the expansion names a deprecated method, in code that never runs.
+//! Refuses a handler whose body can reach a pool through its state, since writes through a pool are outside the delivery's
+//! transaction. A macro sees no types, so the expansion has method resolution classify each value, in code that never runs.
 #![allow(clippy::unused_self, reason = "the receiver selects the method")]
 
 use std::marker::PhantomData;
@@ -16,12 +16,11 @@ impl<T: IsPool> IsPool for &T {}
 impl<T: IsPool> IsPool for Arc<T> {}
 impl<T: IsPool> IsPool for Box<T> {}
 impl<T: IsPool> IsPool for Option<T> {}
-impl IsPool for Evident {}
 
-/// Stands for a value that the macro already recognised as a pool from its syntax.
+/// Stands for a value that is a pool, by its type or by its syntax.
 pub struct Evident;
 
-/// Method resolution picks this type's `used` if `T` is a pool, and otherwise derefs to [`Harmless`].
+/// Method resolution picks this type's `classify` if `T` is a pool, and otherwise derefs to [`Harmless`].
 pub struct Pool<T: ?Sized>(PhantomData<fn(&T)>);
 
 /// Takes a pointer, because a field of a packed struct cannot be borrowed.
@@ -34,15 +33,22 @@ pub fn returned<T>(_: T) -> Pool<T> {
     Pool(PhantomData)
 }
 
-pub fn evident() -> Pool<Evident> {
-    Pool(PhantomData)
-}
+#[diagnostic::on_unimplemented(
+    message = "writes through a pool bypass the transaction: they survive a rollback, and are repeated on redelivery",
+    label = "the body uses a pool here",
+    note = "use the transaction parameter (with SeaORM, `Orm::new(tx)`), or permit the pool for reads with `allow_pool` in `#[idempotent(..)]`"
+)]
+pub trait IsNoPool {}
+
+#[diagnostic::do_not_recommend]
+impl IsNoPool for Harmless {}
+
+pub fn refuse_pool(_: impl IsNoPool) {}
 
 impl<T: IsPool> Pool<T> {
-    #[deprecated(
-        note = "writes through a pool bypass the transaction: they survive a rollback, and are repeated on redelivery; use the transaction parameter (with SeaORM, `Orm::new(tx)`), or permit the pool for reads with `allow_pool` in `#[idempotent(..)]`"
-    )]
-    pub fn used(&self) {}
+    pub fn classify(&self) -> Evident {
+        Evident
+    }
 }
 
 impl<T: ?Sized> Deref for Pool<T> {
@@ -56,5 +62,7 @@ impl<T: ?Sized> Deref for Pool<T> {
 pub struct Harmless;
 
 impl Harmless {
-    pub fn used(&self) {}
+    pub fn classify(&self) -> Self {
+        Self
+    }
 }

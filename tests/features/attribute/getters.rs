@@ -1,5 +1,4 @@
-//! Calls that look like getters of a pool compile without a warning.
-#![deny(deprecated)]
+//! Calls that look like getters of a pool compile.
 
 use idem::inbox::Queue;
 use idem::{Event, Outcome, idempotent};

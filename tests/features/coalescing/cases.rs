@@ -305,10 +305,13 @@ async fn tenants_never_share_a_transaction() {
 #[tokio::test]
 async fn p16_a_handler_can_call_another_coalescing_handler_without_deadlocking() {
     #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "account")]
-    #[allow(deprecated, reason = "with `allow_pool`, the handler would join no group")]
     async fn outer(#[tx] tx: &mut Conn, world: &World, id: &str, account: u8) -> anyhow::Result<bool> {
         run(tx, "SELECT 1").await?;
-        Ok(inner(&world.pool, &format!("{id}!"), account).await?.is_processed())
+        call_inner(world, &format!("{id}!"), account).await
+    }
+    /// Hides the pool from the attribute. With `allow_pool`, the handler would join no group.
+    async fn call_inner(world: &World, id: &str, account: u8) -> anyhow::Result<bool> {
+        Ok(inner(&world.pool, id, account).await?.is_processed())
     }
     #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "account")]
     async fn inner(#[tx] tx: &mut Conn, id: &str, account: u8) -> anyhow::Result<()> {

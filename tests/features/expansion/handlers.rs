@@ -74,7 +74,7 @@ async fn patterns(
     Ok(note)
 }
 
-#[idempotent(key = "event.id()", consumer = "generic")]
+#[idempotent(key = "event.id()", consumer = "generic", allow_shared_consumer)]
 async fn generic<E, const N: usize>(
     tx: &mut SqliteConnection,
     event: &E,
@@ -88,7 +88,7 @@ where
     Ok(N + extra.len() + label.to_string().len() + event.id().len())
 }
 
-#[idempotent(key = "event.id()", consumer = "generic_call")]
+#[idempotent(key = "event.id()", consumer = "generic_call", allow_shared_consumer)]
 async fn generic_call<E: AsId + Sync>(tx: &mut SqliteConnection, event: &E) -> anyhow::Result<()> {
     add(tx, 1).await?;
     let _ = event.id();

@@ -8,7 +8,7 @@ trait Identified {
     fn id(&self) -> Self::Id;
 }
 
-#[idempotent(key = "event.id()", consumer = "generic")]
+#[idempotent(key = "event.id()", consumer = "generic", allow_shared_consumer)]
 async fn add<'e, E, const N: usize>(
     tx: &mut PgConnection,
     event: &'e E,

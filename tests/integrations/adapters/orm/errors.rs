@@ -283,16 +283,13 @@ fn p18_an_error_wrapped_in_a_transaction_error_keeps_its_classification() {
     );
 }
 
-/// This compiles only if the attribute warns about `world.db`.
-#[deny(unfulfilled_lint_expectations)]
-#[expect(deprecated, reason = "the statement bypasses the transaction")]
-#[idempotent(key = "id", consumer = "bypassing")]
+#[idempotent(key = "id", consumer = "bypassing", allow_pool)]
 async fn bypassing(#[tx] _: &mut Connection, id: &str, world: &World) -> Result<(), DbErr> {
     world.db.execute_unprepared("SELECT 1").await.map(drop)
 }
 
 #[tokio::test]
-async fn p17_a_handler_that_could_bypass_its_transaction_still_compiles_and_runs() {
+async fn p17_allow_pool_permits_a_database_connection_in_the_state() {
     let world = World::new(2).await;
     assert!(bypassing(world.pool(), "m1", &world).await.unwrap().is_processed());
 }

@@ -1,5 +1,3 @@
-// These are warnings. The case denies them, because only the messages of a failed build are compared.
-#![deny(deprecated)]
 #![allow(unused)]
 
 use idem::idempotent;
@@ -55,6 +53,11 @@ async fn business(_: &mut PgConnection, event: Event) -> sqlx::Result<()> {
 
 #[idempotent(key = "event.id.unwrap_or_default()", consumer = "batch", each = "event in events")]
 async fn batch(_: &mut PgConnection, events: Vec<Event>) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = ("order", event.id.unwrap_or_default()), consumer = "beside_a_constant")]
+async fn beside_a_constant(_: &mut PgConnection, event: Event) -> sqlx::Result<()> {
     Ok(())
 }
 

@@ -1,5 +1,3 @@
-// These are warnings. The case denies them, because only the messages of a failed build are compared.
-#![deny(deprecated)]
 #![allow(unused)]
 
 use idem::idempotent;
@@ -33,8 +31,6 @@ async fn instrumented(tx: &mut PgConnection, id: u32, mut calls: MutexGuard<'_, 
     update(tx).await
 }
 
-// Nothing below gets a message.
-
 #[idempotent(key = "id", consumer = "own_data")]
 async fn own_data(tx: &mut PgConnection, id: u32, cache: &Mutex<Vec<u32>>) -> sqlx::Result<()> {
     let mut cache = cache.lock().await;
@@ -42,6 +38,16 @@ async fn own_data(tx: &mut PgConnection, id: u32, cache: &Mutex<Vec<u32>>) -> sq
     cache.push(id);
     Ok(())
 }
+
+#[idempotent(key = "id", consumer = "tried")]
+async fn tried(tx: &mut PgConnection, id: u32, lock: &Mutex<()>) -> sqlx::Result<()> {
+    if let Ok(_guard) = lock.try_lock() {
+        update(tx).await?;
+    }
+    Ok(())
+}
+
+// Nothing below gets a message.
 
 #[idempotent(key = "id", consumer = "released_before")]
 async fn released_before(tx: &mut PgConnection, id: u32, lock: &Mutex<()>) -> sqlx::Result<()> {
@@ -62,8 +68,7 @@ async fn parameter(tx: &mut PgConnection, id: u32, mut calls: MutexGuard<'_, u32
     update(tx).await
 }
 
-#[allow(deprecated)]
-#[idempotent(key = "id", consumer = "allowed")]
+#[idempotent(key = "id", consumer = "allowed", allow_lock)]
 async fn allowed(tx: &mut PgConnection, id: u32, lock: &Mutex<()>) -> sqlx::Result<()> {
     let _guard = lock.lock().await;
     update(tx).await

@@ -1,5 +1,3 @@
-// These are warnings. The case denies them, because only the messages of a failed build are compared.
-#![deny(deprecated)]
 #![allow(unused)]
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -68,12 +66,6 @@ async fn named_alike(tx: &mut PgConnection, event: &Event, now: u64) -> sqlx::Re
 #[idempotent(key = "event.name", consumer = "in_the_body")]
 async fn in_the_body(_tx: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
     let row_id = Uuid::new_v4();
-    Ok(())
-}
-
-#[allow(deprecated)]
-#[idempotent(key = "event.id.clone().unwrap_or_else(|| Uuid::new_v4().to_string())", consumer = "allowed")]
-async fn allowed(tx: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
     Ok(())
 }
 

@@ -1,15 +1,15 @@
-//! Warns of a body that never uses its transaction, such as one that writes through a repository with its own pool.
+//! Refuses a body that never uses its transaction, such as one that writes through a repository with its own pool.
 
 use syn::visit::{self, Visit};
 use syn::{Attribute, Block, Expr, Ident, Macro};
 
 use crate::check::mentions::is_mentioned;
 use crate::check::variables::may_use;
-use crate::check::warnings::warning::Warning;
+use crate::errors::Errors;
 use crate::handler::Handler;
 use crate::types::{bindings, is_capitalised};
 
-pub(super) fn check(handler: &Handler, warnings: &mut Vec<Warning>) {
+pub(super) fn check(handler: &Handler, errors: &mut Errors) {
     let Some(transaction) = &handler.transaction else {
         return;
     };
@@ -25,13 +25,9 @@ pub(super) fn check(handler: &Handler, warnings: &mut Vec<Warning>) {
     if is_meant || has_effect || may_use(body, name) || is_stub(body) {
         return;
     }
-    warnings.push(Warning {
-        name: "transaction_is_not_used",
-        span: name.span(),
-        text: format!(
-            "the body never uses `{name}`, so nothing in it is covered by the transaction, and a redelivery can repeat what it does; pass `{name}` to the code that writes, or call it `_{name}` if a repetition does no harm"
-        ),
-    });
+    errors.at(name, format!(
+        "the body never uses `{name}`, so nothing in it is covered by the transaction, and a redelivery can repeat what it does; pass `{name}` to the code that writes, or call it `_{name}` if a repetition does no harm"
+    ));
 }
 
 fn allows_unused(attribute: &Attribute, name: &Ident) -> bool {

@@ -1,5 +1,3 @@
-// These are warnings. The case denies them, because only the messages of a failed build are compared.
-#![deny(deprecated)]
 #![allow(unused)]
 
 use idem::idempotent;

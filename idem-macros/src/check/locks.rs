@@ -1,11 +1,12 @@
-//! Warns of a lock that is meant to protect the body's writes, but is released before they are committed.
+//! Refuses a lock that the body holds while it uses the transaction, because it is released before the commit.
 
 use quote::ToTokens as _;
 use syn::visit::{self, Visit};
-use syn::{Block, Expr, ExprMethodCall, FnArg, Ident, Item, Local, Pat, Stmt};
+use syn::{Block, Expr, ExprIf, ExprMatch, ExprMethodCall, FnArg, Ident, Item, Local, Pat, Stmt};
 
+use crate::args::Args;
 use crate::check::mentions::is_mentioned;
-use crate::check::warnings::warning::Warning;
+use crate::errors::Errors;
 use crate::handler::Handler;
 use crate::types::{bindings, is_guard, text};
 
@@ -15,8 +16,13 @@ const OF_MUTEXES: [&str; 5] = ["lock", "lock_owned", "lock_arc", "try_lock", "tr
 /// The methods of read-write locks. Those of files and sockets have the same names, but take arguments.
 const OF_READ_WRITE_LOCKS: [&str; 5] = ["write", "write_owned", "try_write", "read", "read_owned"];
 
-pub(super) fn check(handler: &Handler, warnings: &mut Vec<Warning>) {
-    check_moved_guards(handler, warnings);
+const IF_HARMLESS: &str = "if it guards no rows, add `allow_lock` to `#[idempotent(..)]`";
+
+pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
+    if args.has("allow_lock") {
+        return;
+    }
+    check_moved_guards(handler, errors);
     let Some(transaction) = &handler.transaction else {
         return;
     };
@@ -25,15 +31,15 @@ pub(super) fn check(handler: &Handler, warnings: &mut Vec<Warning>) {
             transaction: &binding.ident,
             parameters: handler.names().map(|(_, name)| name).collect(),
             names_advisory_lock: handler.item.to_token_stream().to_string().contains("PgAdvisoryLock"),
-            warnings,
+            errors,
         };
         finder.visit_block(&handler.item.block);
     }
 }
 
-/// Warns if a guard among the parameters is moved into an async block around the whole body, as `#[instrument]` does when
+/// Refuses a guard among the parameters that is moved into an async block around the whole body, as `#[instrument]` does when
 /// it stands above the attribute.
-fn check_moved_guards(handler: &Handler, warnings: &mut Vec<Warning>) {
+fn check_moved_guards(handler: &Handler, errors: &mut Errors) {
     let typed = handler.parameters().filter_map(|input| match input {
         FnArg::Typed(input) => Some(input),
         FnArg::Receiver(_) => None,
@@ -48,13 +54,9 @@ fn check_moved_guards(handler: &Handler, warnings: &mut Vec<Warning>) {
             _ => false,
         };
         if handler.item.block.stmts.iter().any(moves_guard) {
-            warnings.push(Warning {
-                name: "lock_is_released_before_commit",
-                span: name.span(),
-                text: format!(
-                    "an `async move` block takes `{name}`, and releases it before the transaction commits; if that block comes from `#[instrument]`, put it below `#[idempotent]`, and otherwise keep the guard in the caller"
-                ),
-            });
+            errors.at(name, format!(
+                "an `async move` block takes `{name}`, and releases it before the transaction commits; if that block comes from `#[instrument]`, put it below `#[idempotent]`, and otherwise keep the guard in the caller; {IF_HARMLESS}"
+            ));
         }
     }
 }
@@ -65,7 +67,7 @@ struct Finder<'a> {
     parameters: Vec<Ident>,
     /// Whether the handler mentions sqlx's `PgAdvisoryLock`.
     names_advisory_lock: bool,
-    warnings: &'a mut Vec<Warning>,
+    errors: &'a mut Errors,
 }
 
 impl Finder<'_> {
@@ -84,9 +86,12 @@ impl Finder<'_> {
 
     fn takes_lock(&self, call: &ExprMethodCall) -> bool {
         let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
-        // A call that involves the transaction locks in the database, which is what the warning recommends. So may one
+        // A call that involves the transaction locks in the database, which is what the error recommends. So may one
         // on a local variable, which could wrap the transaction.
         if is_mentioned(call, self.transaction) {
+            return false;
+        }
+        if is_standard_stream(&call.receiver) {
             return false;
         }
         if call.args.is_empty() {
@@ -97,20 +102,18 @@ impl Finder<'_> {
         is_of(&OF_MUTEXES) && (is_on_static || is_on_parameter)
     }
 
-    /// Whether the statements use the transaction while they hold the guard, and never use the guard itself. A guard
-    /// that is used protects its own data, for which the end of the body is soon enough.
-    fn guards_only_the_transaction(&self, guard: &Ident, statements: &[Stmt]) -> bool {
-        let release = format!("drop ({guard})");
-        let is_release = |statement: &Stmt| {
-            let code = statement.to_token_stream().to_string().replace("drop(", "drop (");
-            matches!(statement, Stmt::Expr(Expr::Call(_), _)) && code.contains(&release)
+    /// Reports a variable that is a lock's guard, if the `scope` in which it lives uses the transaction before it is dropped.
+    fn check_binding(&mut self, pattern: &Pat, value: &Expr, scope: &[Stmt]) {
+        let Some((guard, call)) = only_name(pattern).zip(self.lock_call(value)) else {
+            return;
         };
-        let held: Vec<&Stmt> = statements
-            .iter()
-            .take_while(|statement| !is_release(statement))
-            .collect();
-        held.iter().any(|statement| is_mentioned(statement, self.transaction))
-            && !held.iter().any(|statement| is_mentioned(statement, guard))
+        let held: Vec<&Stmt> = scope.iter().take_while(|statement| !drops(statement, guard)).collect();
+        let uses = |name| held.iter().any(|statement| is_mentioned(statement, name));
+        if uses(self.transaction) && (is_exclusive(call, value) || !uses(guard)) {
+            self.errors.at(&call.method, format!(
+                "this lock is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; take the lock in the caller, or lock the rows with `SELECT .. FOR UPDATE`; {IF_HARMLESS}"
+            ));
+        }
     }
 }
 
@@ -118,18 +121,29 @@ impl Visit<'_> for Finder<'_> {
     fn visit_block(&mut self, block: &Block) {
         for (index, statement) in block.stmts.iter().enumerate() {
             if let Stmt::Local(local) = statement
-                && let Some(guard) = only_name(&local.pat)
-                && let Some(call) = local.init.as_ref().and_then(|init| self.lock_call(&init.expr))
-                && self.guards_only_the_transaction(guard, &block.stmts[index + 1..])
+                && let Some(init) = &local.init
             {
-                self.warnings.push(Warning {
-                    name: "lock_is_released_before_commit",
-                    span: call.method.span(),
-                    text: "this lock is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; take the lock in the caller, or lock the rows with `SELECT .. FOR UPDATE`".to_owned(),
-                });
+                self.check_binding(&local.pat, &init.expr, &block.stmts[index + 1..]);
             }
         }
         visit::visit_block(self, block);
+    }
+
+    fn visit_expr_if(&mut self, branches: &ExprIf) {
+        if let Expr::Let(condition) = &*branches.cond {
+            self.check_binding(&condition.pat, &condition.expr, &branches.then_branch.stmts);
+        }
+        visit::visit_expr_if(self, branches);
+    }
+
+    fn visit_expr_match(&mut self, cases: &ExprMatch) {
+        for arm in cases.arms.iter().filter(|arm| !text(&arm.pat).starts_with("Err")) {
+            match &*arm.body {
+                Expr::Block(body) => self.check_binding(&arm.pat, &cases.expr, &body.block.stmts),
+                body => self.check_binding(&arm.pat, &cases.expr, &[Stmt::Expr(body.clone(), None)]),
+            }
+        }
+        visit::visit_expr_match(self, cases);
     }
 
     /// Finds sqlx's advisory lock, which belongs to the session, and which its guard releases.
@@ -137,11 +151,9 @@ impl Visit<'_> for Finder<'_> {
         let is_acquire = (call.method == "acquire" || call.method == "try_acquire") && call.args.len() == 1;
         let is_named_lock = text(&call.receiver).to_lowercase().ends_with("lock");
         if is_acquire && (self.names_advisory_lock || is_named_lock && is_mentioned(&call.args, self.transaction)) {
-            self.warnings.push(Warning {
-                name: "lock_is_released_before_commit",
-                span: call.method.span(),
-                text: "a `PgAdvisoryLock` is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; run `SELECT pg_advisory_xact_lock($1)`, whose lock lasts until the commit".to_owned(),
-            });
+            self.errors.at(&call.method, format!(
+                "a `PgAdvisoryLock` is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; run `SELECT pg_advisory_xact_lock($1)`, whose lock lasts until the commit; {IF_HARMLESS}"
+            ));
         }
         visit::visit_expr_method_call(self, call);
     }
@@ -155,4 +167,24 @@ fn only_name(pattern: &Pat) -> Option<&Ident> {
         [binding] => Some(&binding.ident),
         _ => None,
     }
+}
+
+/// Whether the call evidently keeps other deliveries out. A reader does not, and `file.write()?` is no lock's, since a lock's
+/// error holds its guard.
+fn is_exclusive(call: &ExprMethodCall, whole: &Expr) -> bool {
+    let method = call.method.to_string();
+    let is_fallible_write = method == "write" && matches!(whole, Expr::Try(_)) && !text(whole).contains("map_err");
+    !method.starts_with("read") && !is_fallible_write
+}
+
+fn is_standard_stream(receiver: &Expr) -> bool {
+    let receiver = text(receiver);
+    ["stdin", "stdout", "stderr"].iter().any(|name| receiver.contains(name))
+}
+
+fn drops(statement: &Stmt, guard: &Ident) -> bool {
+    let Stmt::Expr(Expr::Call(call), _) = statement else {
+        return false;
+    };
+    text(&call.func).rsplit("::").next() == Some("drop") && is_mentioned(&call.args, guard)
 }

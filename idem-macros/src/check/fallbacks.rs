@@ -1,16 +1,18 @@
-//! Finds a key that falls back to a constant, so that all messages without an id count as one.
+//! Refuses a key that falls back to a constant, so that all messages without an id count as one.
 //!
-//! A fallback in a tuple is left alone, because the other parts may still tell the messages apart. So is an empty one,
-//! because a delivery with an empty key fails.
+//! One part of a tuple may have a fallback if another part still tells the messages apart. An empty fallback is left alone
+//! too, because a delivery with an empty key fails.
 
+use quote::ToTokens as _;
 use syn::punctuated::Punctuated;
 use syn::{Block, Expr, ExprCall, ExprLit, ExprMethodCall, Lit, Macro, Path, Stmt, Token};
 
 use crate::args::Args;
-use crate::types::is_capitalised;
+use crate::errors::Errors;
+use crate::types::{is_capitalised, strings};
 
 /// The methods that turn a value into another form of the same key.
-const CONVERSIONS: [&str; 8] = [
+pub(super) const CONVERSIONS: [&str; 8] = [
     "as_bytes",
     "as_ref",
     "as_str",
@@ -23,7 +25,7 @@ const CONVERSIONS: [&str; 8] = [
 
 /// What the syntax shows about a constant.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Constant {
+enum Constant {
     Empty,
     NotEmpty,
     /// The default of its type, of which only the type checker knows whether it is empty.
@@ -31,22 +33,47 @@ pub(crate) enum Constant {
 }
 
 /// An expression that may yield a constant in place of a missing value.
-pub(crate) struct Fallback {
-    pub(crate) expression: Expr,
-    pub(crate) constant: Constant,
+struct Fallback {
+    expression: Expr,
+    constant: Constant,
 }
 
-/// Returns the fallbacks of `key` and `business_key` that are not known to be empty.
-pub(crate) fn find(args: &Args) -> impl Iterator<Item = Fallback> {
-    let key = args.key.as_ref().map(|key| &key.expression);
-    let fallbacks = key.into_iter().chain(&args.business_key).filter_map(fallback_in);
-    fallbacks.filter(|fallback| fallback.constant != Constant::Empty)
+/// Refuses each fallback that is evidently not empty.
+pub(super) fn check(args: &Args, errors: &mut Errors) {
+    for expression in find(args, Constant::NotEmpty) {
+        errors.at(
+            expression,
+            "all messages that lack an id get the same key from this fallback, so all but the first are lost; reject such a message before you call the handler, and use the id itself; messages that have an id keep their claims",
+        );
+    }
+}
+
+/// Returns the keys that fall back to the default of their type, which the type checker has to judge.
+pub(crate) fn defaults(args: &Args) -> impl Iterator<Item = Expr> {
+    find(args, Constant::Default)
+}
+
+/// Returns the strings that the keys themselves contain, such as the `"None"` in `(id, part.unwrap_or("None"))`.
+pub(crate) fn own_words(args: &Args) -> Vec<String> {
+    let keys = args.keys().map(|(_, key)| strings(key.to_token_stream()));
+    keys.flatten().map(|word| word.value()).collect()
+}
+
+fn find(args: &Args, constant: Constant) -> impl Iterator<Item = Expr> {
+    let fallbacks = args.keys().filter_map(|(_, key)| fallback_in(key));
+    let alike = fallbacks.filter(move |fallback| fallback.constant == constant);
+    alike.map(|fallback| fallback.expression)
 }
 
 fn fallback_in(key: &Expr) -> Option<Fallback> {
     let key = unwrapped(key);
     let constant = match key {
         Expr::Macro(call) => return fallback_in_format(&call.mac),
+        Expr::Tuple(tuple) => {
+            let varying = Vec::from_iter(tuple.elems.iter().filter(|part| constant(part).is_none()));
+            let [only] = varying[..] else { return None };
+            return fallback_in(only);
+        }
         Expr::MethodCall(call) => fallback_of_method(call)?,
         Expr::Match(cases) => {
             let is_none = |pattern: &syn::Pat| matches!(pattern, syn::Pat::Ident(name) if name.ident == "None");
@@ -141,7 +168,7 @@ fn returned_by(function: &Path) -> Option<Constant> {
 }
 
 /// Removes the parentheses, borrows and conversions around an expression.
-fn unwrapped(expression: &Expr) -> &Expr {
+pub(super) fn unwrapped(expression: &Expr) -> &Expr {
     match expression {
         Expr::Paren(paren) => unwrapped(&paren.expr),
         Expr::Group(group) => unwrapped(&group.expr),

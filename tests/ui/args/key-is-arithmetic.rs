@@ -1,5 +1,3 @@
-// These are warnings. The case denies them, because only the messages of a failed build are compared.
-#![deny(deprecated)]
 #![allow(unused)]
 
 use idem::idempotent;
@@ -14,6 +12,11 @@ struct Record {
 
 #[idempotent(key = "partition-offset", consumer = "bare")]
 async fn bare(tx: &mut PgConnection, partition: i64, offset: i64, record: Record) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(partition, record.partition / record.offset)", consumer = "other_sign")]
+async fn other_sign(tx: &mut PgConnection, partition: i64, record: Record) -> sqlx::Result<()> {
     Ok(())
 }
 
@@ -41,12 +44,6 @@ async fn formatted(tx: &mut PgConnection, partition: i64, offset: i64, record: R
 
 #[idempotent(key = "partition", version = "offset - record.offset", consumer = "relative")]
 async fn relative(tx: &mut PgConnection, partition: i64, offset: i64, record: Record) -> sqlx::Result<()> {
-    Ok(())
-}
-
-#[allow(deprecated)]
-#[idempotent(key = "end - start", consumer = "allowed")]
-async fn allowed(tx: &mut PgConnection, start: i64, end: i64) -> sqlx::Result<()> {
     Ok(())
 }
 

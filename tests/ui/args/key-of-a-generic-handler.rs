@@ -1,0 +1,47 @@
+#![allow(unused)]
+
+use std::any::type_name;
+
+use idem::idempotent;
+use sqlx::PgConnection;
+
+trait Entry {
+    const KIND: &str;
+    fn id(&self) -> u64;
+}
+
+trait Message {
+    fn id(&self) -> u64;
+}
+
+#[idempotent(key = "entry.id()", consumer = "method")]
+async fn method<T: Entry>(_: &mut PgConnection, entry: &T) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(tenant, T::id(&entry))", consumer = "by_path")]
+async fn by_path<T: Entry>(_: &mut PgConnection, tenant: &str, entry: Box<T>) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "id", business_key = format!("entry-{}", entry.id()), consumer = "business")]
+async fn business(_: &mut PgConnection, id: u64, entry: impl Entry) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "message.id()", consumer = "object")]
+async fn object(_: &mut PgConnection, message: &dyn Message) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "entry.id()", each = "entry in entries", consumer = "batch")]
+async fn batch<T: Entry>(_: &mut PgConnection, entries: Vec<T>) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(type_name::<T>(), entry.id())", consumer = "named")]
+async fn named<T: Entry>(_: &mut PgConnection, entry: &T) -> sqlx::Result<()> {
+    Ok(())
+}
+
+fn main() {}

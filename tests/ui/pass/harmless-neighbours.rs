@@ -1,0 +1,118 @@
+#![deny(deprecated)]
+#![allow(unused)]
+
+use std::io::Write as _;
+
+use idem::{Backend, Key, Tx, idempotent};
+use sqlx::PgConnection;
+use tokio::sync::{Mutex, RwLock};
+
+trait Entry {
+    const KIND: &str;
+    fn kind(&self) -> &str;
+    fn id(&self) -> u64;
+}
+
+trait Client {
+    fn key_of(&self, event: &Event) -> String;
+}
+
+struct Event {
+    id: u64,
+    start: u64,
+    stride: u64,
+    line: Option<u64>,
+}
+
+async fn update(tx: &mut PgConnection) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(event.id - event.start)", consumer = "subtraction")]
+async fn subtraction(_: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "event.start * event.stride + event.id", consumer = "packed")]
+async fn packed(_: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(event.id, event.line.unwrap_or(0))", consumer = "part")]
+async fn part(_: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "id.as_ref()", consumer = "text")]
+async fn text(_: &mut PgConnection, id: impl AsRef<str>) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "any_key")]
+async fn any_key<K: Key>(_: &mut PgConnection, id: K) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "client.key_of(event)", consumer = "client")]
+async fn client<C: Client, DB: Backend>(_: &mut Tx<'_, DB>, client: &C, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(T::KIND, entry.id())", consumer = "constant")]
+async fn constant<T: Entry>(_: &mut PgConnection, entry: &T) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(entry.kind(), entry.id())", consumer = "kind")]
+async fn kind(_: &mut PgConnection, entry: &impl Entry) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "entry.id()", consumer = "unique", allow_shared_consumer)]
+async fn unique<T: Entry>(_: &mut PgConnection, entry: &T) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "counter")]
+async fn counter(tx: &mut PgConnection, id: u64, count: &Mutex<u32>) -> sqlx::Result<()> {
+    *count.lock().await += 1;
+    {
+        let mut count = count.lock().await;
+        *count += 1;
+    }
+    update(tx).await?;
+    let mut count = count.lock().await;
+    *count += 1;
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "settings")]
+async fn settings(tx: &mut PgConnection, id: u64, is_on: &RwLock<bool>) -> sqlx::Result<bool> {
+    let is_on = is_on.read().await;
+    let mut out = std::io::stdout().lock();
+    update(tx).await?;
+    writeln!(out, "{id}")?;
+    Ok(*is_on)
+}
+
+#[idempotent(key = "id", consumer = "cache", allow_lock)]
+async fn cache(tx: &mut PgConnection, id: u64, seen: &Mutex<Vec<u64>>) -> sqlx::Result<()> {
+    let mut seen = seen.lock().await;
+    update(tx).await?;
+    seen.push(id);
+    Ok(())
+}
+
+trait Notify {
+    fn publish(&mut self, channel: &str) {}
+}
+
+impl Notify for PgConnection {}
+
+#[idempotent(key = "id", consumer = "own_publish")]
+async fn own_publish(tx: &mut PgConnection, id: u64) -> sqlx::Result<()> {
+    tx.publish("orders");
+    Ok(())
+}
+
+fn main() {}
