@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use idem::message::InvalidKey;
 
 use crate::reply::Refusal;
 use crate::response::{MAX_HEADER_BYTES, MAX_RESPONSE_BYTES};
@@ -13,6 +14,7 @@ use crate::response::{MAX_HEADER_BYTES, MAX_RESPONSE_BYTES};
 pub(crate) enum Problem {
     MissingKey,
     MalformedKey,
+    PlaceholderKey,
     NoScope,
     UnreadableRequest,
     LargeRequest {
@@ -48,6 +50,7 @@ impl From<idem::Error> for Problem {
         match error {
             idem::Error::InFlight(_) => Self::InFlight,
             idem::Error::Mismatch => Self::Mismatch,
+            idem::Error::InvalidKey(InvalidKey::Placeholder { .. }) => Self::PlaceholderKey,
             idem::Error::ClaimCommitted { .. } => Self::NeedsOperator,
             other => Self::Delivery(other),
         }
@@ -57,7 +60,9 @@ impl From<idem::Error> for Problem {
 impl Problem {
     fn status(&self) -> StatusCode {
         match self {
-            Self::MissingKey | Self::MalformedKey | Self::UnreadableRequest => StatusCode::BAD_REQUEST,
+            Self::MissingKey | Self::MalformedKey | Self::PlaceholderKey | Self::UnreadableRequest => {
+                StatusCode::BAD_REQUEST
+            }
             Self::NoScope => StatusCode::FORBIDDEN,
             Self::InFlight | Self::OtherClient | Self::NotRun => StatusCode::CONFLICT,
             Self::LargeRequest { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -75,6 +80,9 @@ impl Problem {
             Self::MissingKey => "The header Idempotency-Key is missing. Send a unique key, such as a random UUID.",
             Self::MalformedKey => {
                 "The header Idempotency-Key is malformed. Send it once, with 1 to 255 printable ASCII characters in double quotes."
+            }
+            Self::PlaceholderKey => {
+                "The request's key stands for a missing value, such as undefined or null, and an earlier request had it too. Give each request its own."
             }
             Self::NoScope => "The request does not come from an authenticated client.",
             Self::UnreadableRequest => "The request's body could not be read. Send the request again.",

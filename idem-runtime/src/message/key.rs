@@ -340,13 +340,15 @@ pub enum InvalidKey {
         /// The character's byte offset within the part.
         at: usize,
     },
-    /// The key is what producers send for a missing id, such as `null` or `undefined`, and an earlier message had it too. The two
-    /// are probably different messages.
+    /// The key or the business key is what producers send for a missing id, such as `null` or `undefined`, or has that as its last
+    /// part, and an earlier message had it too. The two are probably different messages.
+    ///
+    /// A word that stands in the attribute's own expression is allowed as a part, as in `key = (id, line.unwrap_or("None"))`.
     #[error(
-        "the message's key is `{placeholder}`, which stands for a missing id, and an earlier message had it too; have the producer give each message its own id, and send this one again"
+        "the message's key has `{placeholder}`, which stands for a missing id, and an earlier message had the same key; have the producer give each message its own id, and send this one again"
     )]
     Placeholder {
-        /// The key.
+        /// The word.
         placeholder: &'static str,
     },
 }

@@ -10,6 +10,13 @@ pub(crate) fn whole(key: &str) -> Option<&'static str> {
     word.or((key == "\"\"").then_some("\"\""))
 }
 
+/// Returns the placeholder that a key's stored form ends in: as the last part of a tuple, after a sender's name and a colon, or
+/// after a CloudEvent's source and a space.
+pub(crate) fn last(key: &str) -> Option<&'static str> {
+    let starts = key.match_indices(['|', ':', ' ']).map(|(at, _)| at + 1);
+    starts.filter_map(|start| key.get(start..)).find_map(whole)
+}
+
 /// Finds a placeholder in a key's stored form: the whole key, a part of a tuple, or an id after its sender's name. The nil
 /// UUID counts only as the whole key, because in a tuple it often names a default tenant.
 pub(crate) fn find(key: &str) -> Option<&str> {
@@ -41,7 +48,22 @@ fn unquoted(text: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::{NIL_UUID, find};
+    use super::{NIL_UUID, find, last};
+
+    #[test]
+    fn only_a_whole_last_part_is_a_placeholder() {
+        for (key, expected) in [
+            ("acme|undefined", Some("undefined")),
+            ("acme|\"null\"", Some("null")),
+            ("stripe:None", Some("None")),
+            ("/shop [object Object]", Some("[object Object]")),
+            ("null|7", None),
+            ("acme|annull", None),
+            ("acme|", None),
+        ] {
+            assert_eq!(last(key), expected, "{key}");
+        }
+    }
 
     #[test]
     fn a_placeholder_is_found_as_a_whole_id_but_not_inside_one() {

@@ -1,5 +1,5 @@
 //! Finds duplicates whose key is a placeholder such as `null`. Different messages then share the key, and all but the first
-//! would be lost. That is an error if the placeholder is the whole key. Anywhere else it may be meant, and gets a warning.
+//! would be lost. That is an error if the placeholder ends the key. An earlier part, such as a tenant, only gets a warning.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use crate::message::key::InvalidKey;
 use crate::message::placeholder;
 use crate::protocol::decide::Decision;
 use crate::protocol::request::Request;
+use crate::registry::handlers;
 use crate::util::observe;
 use crate::util::warn::warn_or_print;
 
@@ -25,13 +26,11 @@ pub(crate) fn check(request: Request<'_>, decided: Result<Decision, Error>) -> R
         (Request::Message(message), Ok(Decision::Duplicate(_)) | Err(Error::GivenUp { .. }))
             if message.version.is_none() =>
         {
-            if let Some(key) = &message.key
-                && !decided.as_ref().is_ok_and(Decision::is_kept)
-            {
-                check_key(message.consumer, key.as_str())?;
-            }
-            if let Some(business_key) = &message.business_key {
-                warn(message.consumer, business_key.unmarked());
+            let is_own_key_new = decided.as_ref().is_ok_and(Decision::is_kept);
+            let own_key = message.key.as_ref().filter(|_| !is_own_key_new);
+            // A message whose own key is known is a true duplicate, whatever its business key is.
+            if let Some(key) = own_key.or(message.business_key.as_ref()) {
+                check_key(message.consumer, key.unmarked())?;
             }
         }
         (Request::Batch(batch), Ok(Decision::FreshOf(are_fresh))) => {
@@ -50,12 +49,24 @@ fn check_key(consumer: &str, key: &str) -> Result<(), InvalidKey> {
     if let Some(placeholder) = placeholder::whole(key) {
         return Err(InvalidKey::Placeholder { placeholder });
     }
+    if let Some(placeholder) = placeholder::last(key)
+        && !is_meant(consumer, placeholder)
+    {
+        return Err(InvalidKey::Placeholder { placeholder });
+    }
     warn(consumer, key);
     Ok(())
 }
 
+/// Whether a handler of this consumer puts the word into its key itself: as a fallback, or by formatting an `Option` with `{:?}`.
+fn is_meant(consumer: &str, placeholder: &str) -> bool {
+    let own = handlers().filter(|handler| handler.consumer == consumer);
+    let mut words = own.flat_map(|handler| handler.words_in_keys);
+    words.any(|word| word.contains(placeholder) || placeholder == "None" && word.contains("?}"))
+}
+
 fn warn(consumer: &str, key: &str) {
-    let Some(placeholder) = placeholder::find(key) else {
+    let Some(placeholder) = placeholder::find(key).filter(|placeholder| !is_meant(consumer, placeholder)) else {
         return;
     };
     if !may_warn(consumer) {

@@ -84,14 +84,14 @@ async fn versioned(tx: &mut PgConnection, id: &str, version: i64) -> sqlx::Resul
 async fn scenario_messages_lack_their_ids() {
     subscribe_if_asked();
     let (_fixture, pool) = database().await;
-    drop(batched(&pool, "acme", vec!["None", "7", "None"]).await.unwrap());
+    drop(batched(&pool, "None", vec!["7", "8", "7"]).await.unwrap());
 }
 
 #[test]
-fn p18_duplicates_with_a_placeholder_in_a_part_of_their_key_get_one_warning() {
+fn p18_duplicates_with_a_placeholder_in_an_earlier_part_of_their_key_get_one_warning() {
     for has_subscriber in [false, true] {
         let log = stderr_of("scenario_messages_lack_their_ids", has_subscriber);
-        let warning = "`batched` has skipped a message with the key `acme|None`";
+        let warning = "`batched` has skipped a message with the key `None|7`";
         assert_eq!(log.matches(warning).count(), 1, "{log}");
         assert_eq!(log.contains("WARN"), has_subscriber, "{log}");
     }

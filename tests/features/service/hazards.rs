@@ -115,6 +115,21 @@ async fn p18_each_further_message_without_an_id_gets_a_dead_letter_of_its_own() 
 }
 
 #[tokio::test]
+async fn p18_a_second_envelope_without_an_id_gets_a_dead_letter() {
+    for envelope in ALL {
+        let test = Test::new().await;
+        for number in 0..2 {
+            test.send("queue", "", &wrap(envelope, "undefined", &json!({ "number": number })));
+            test.settle(test.consumer_by(Id::Envelope).on("#", bill).envelope(envelope))
+                .await;
+        }
+        let letters = test.letters().await;
+        assert_eq!(letters.len(), 1, "{envelope:?}");
+        assert_has(&letters[0], "stands for a missing id");
+    }
+}
+
+#[tokio::test]
 async fn p18_the_service_warns_if_messages_arrive_in_an_envelope_that_it_does_not_open() {
     let test = Test::new().await;
     for envelope in ALL {

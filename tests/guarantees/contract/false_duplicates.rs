@@ -93,17 +93,60 @@ async fn p18_a_second_message_without_an_id_is_a_permanent_error() {
 }
 
 #[tokio::test]
-async fn p18_a_placeholder_in_a_tuple_or_a_business_key_and_the_nil_uuid_still_make_duplicates() {
+async fn p18_a_second_message_whose_key_or_business_key_ends_in_a_placeholder_is_an_error() {
     let test = Test::new(1).await;
+    let deliver =
+        async |delivery: Delivery<'_>| delivery.once(&test.pool, async |_: &mut Conn| Ok::<_, Fail>(())).await;
     for is_first in [true, false] {
         let deliveries = [
             Delivery::of("missing-ids", ("acme", "null")),
-            Delivery::of("missing-ids", "00000000-0000-0000-0000-000000000000"),
+            Delivery::of("missing-ids", "/shop undefined"),
             Delivery::with_business_key("missing-ids", u8::from(is_first), "null"),
+            Delivery::with_business_key("missing-ids", None::<u8>, ("acme", "None")),
+        ];
+        for delivery in deliveries {
+            match deliver(delivery).await {
+                Ok(outcome) => assert!(is_first && outcome.is_processed(), "{outcome:?}"),
+                Err(error) if is_first => panic!("{error:?}"),
+                Err(error) => assert_placeholder(&error),
+            }
+        }
+    }
+
+    // The message that failed has left no claim, and the one that ran is still known by its own key.
+    let with_id = |id: u8| Delivery::with_business_key("missing-ids", id, "null");
+    assert_placeholder(&deliver(with_id(0)).await.unwrap_err());
+    assert!(deliver(with_id(1)).await.unwrap().is_duplicate());
+    test.assert_pool_is_clean("placeholders").await;
+}
+
+#[idempotent(key = (id, line.unwrap_or("None")), consumer = "own-fallback")]
+async fn import_line(#[tx] tx: &mut Conn, id: &str, line: Option<&str>) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[tokio::test]
+async fn p18_a_keys_own_fallback_an_earlier_part_and_the_nil_uuid_still_make_duplicates() {
+    let test = Test::new(1).await;
+    for is_first in [true, false] {
+        let deliveries = [
+            Delivery::of("missing-ids", ("null", 7)),
+            Delivery::of("missing-ids", "00000000-0000-0000-0000-000000000000"),
         ];
         for delivery in deliveries {
             let outcome = delivery.once(&test.pool, async |_: &mut Conn| Ok::<_, Fail>(())).await;
             assert_eq!(outcome.unwrap().is_processed(), is_first);
         }
+        assert_eq!(
+            import_line(&test.pool, "7", None).await.unwrap().is_processed(),
+            is_first
+        );
     }
+    assert!(
+        import_line(&test.pool, "7", Some("undefined"))
+            .await
+            .unwrap()
+            .is_processed()
+    );
+    assert_placeholder(&import_line(&test.pool, "7", Some("undefined")).await.unwrap_err());
 }

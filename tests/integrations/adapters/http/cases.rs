@@ -99,6 +99,15 @@ async fn reusing_a_key_with_another_method_path_or_body_gets_422() {
     assert_eq!(server.payments().await, 1);
 }
 
+#[tokio::test]
+async fn p18_a_second_request_with_the_key_undefined_gets_400_instead_of_the_first_ones_response() {
+    let server = Server::start().await;
+    server.request("undefined").send().await;
+    let second = server.request("undefined").send().await;
+    second.assert_problem(400, "stands for a missing value");
+    assert_eq!(server.payments().await, 1);
+}
+
 /// The quoted and the bare form of a key are the same key.
 #[tokio::test]
 async fn a_missing_or_malformed_idempotency_key_gets_400() {
