@@ -6,7 +6,8 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use idem::internal::compiled::entry;
-use idem::internal::{Conclusion, Ending, Exchange, describe};
+use idem::internal::{Conclusion, Ending, Exchange, describe, redact};
+use idem::message::InvalidKey;
 use idem::{Backend, Error, Outcome};
 
 use crate::endpoint::invites_retry;
@@ -56,6 +57,7 @@ impl Draft {
         let problem = match (Error::find(error), refusal) {
             (Some(Error::InFlight(_)), _) => Problem::InFlight,
             (Some(Error::Mismatch), _) => Problem::Mismatch,
+            (Some(Error::InvalidKey(InvalidKey::Placeholder { .. })), _) => Problem::PlaceholderKey,
             // An effect is in doubt, or its result is unusable, or the request was given up, or its handler has committed
             // the claim itself. A retry cannot resolve any of these.
             (
@@ -144,7 +146,7 @@ fn failed(error: &(dyn StdError + 'static)) -> Problem {
 /// Logs the start of a handler's error, which may quote a whole request.
 fn log_failure(error: &(dyn StdError + 'static)) {
     let error = describe(error);
-    let error = &error[..error.floor_char_boundary(1000)];
+    let error = &*redact(&error);
     tracing::error!(error, "an endpoint has failed");
 }
 

@@ -1,8 +1,10 @@
 //! Writes warnings and errors to `tracing`, or to stderr if no subscriber would show them.
 
+use std::borrow::Cow;
 use std::io::Write as _;
 use std::time::Duration;
 
+use idem::internal::redact;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -35,10 +37,21 @@ pub(crate) fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(1000)]
 }
 
+/// Like [`shown`], for an error. It also cuts the secrets from URLs.
+pub(crate) fn shown_error(error: &str) -> Cow<'_, str> {
+    if !idem::internal::shows_keys() {
+        return "(hidden)".into();
+    }
+    redact(error)
+}
+
 /// Prepares one of the loop's own errors for the log. Such errors rarely quote a message, so they are hidden only if
 /// the program hides all data.
-pub(crate) fn loop_error(text: &str) -> &str {
-    if idem::observe::hides_data() { "(hidden)" } else { text }
+pub(crate) fn loop_error(error: &str) -> Cow<'_, str> {
+    if idem::observe::hides_data() {
+        return "(hidden)".into();
+    }
+    redact(error)
 }
 
 /// How many failures are logged in one period.
@@ -86,7 +99,7 @@ impl FailureLog {
             let Failure { consumer, handler, .. } = failure;
             let id = shown(failure.id);
             let key = shown(failure.key);
-            let error = shown(failure.error);
+            let error = &*shown_error(failure.error);
             let rounded = Duration::from_secs(after.saturating_add(Duration::from_millis(500)).as_secs());
             let retry_in = idem::internal::duration::write(rounded);
             announce!(
@@ -111,7 +124,7 @@ impl FailureLog {
             let Failure { consumer, handler, .. } = failure;
             let id = shown(failure.id);
             let key = shown(failure.key);
-            let error = shown(failure.error);
+            let error = &*shown_error(failure.error);
             // The error's text may already end with the advice.
             if let Some(advice) = advice.filter(|advice| !error.contains(advice)) {
                 announce!(

@@ -17,6 +17,7 @@ pub(crate) mod finding;
 pub mod observe;
 pub(crate) mod queue_name;
 pub(crate) mod rate;
+pub(crate) mod redact;
 pub(crate) mod sqlx_internals;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

@@ -67,7 +67,10 @@ impl ServiceParts {
             Precedence::Always => Ok(true),
             Precedence::UnlessRoutedToBoth => {
                 // Usually the routes decide this. Reading the copies takes a round trip for each timer.
-                if callers.iter().any(|caller| self.replicas.are_disjoint(lane.handler, caller)) {
+                if callers
+                    .iter()
+                    .any(|caller| self.replicas.are_disjoint(lane.handler, caller))
+                {
                     return Ok(true);
                 }
                 for caller in callers {

@@ -325,7 +325,7 @@ impl Status {
 
     pub(crate) fn report_text(&self, error: String) {
         self.meters.errors.increment();
-        tracing::warn!(target: "idem", consumer = self.consumer, error = crate::log::loop_error(&error), "the consumer's loop met an error");
+        tracing::warn!(target: "idem", consumer = self.consumer, error = &*crate::log::loop_error(&error), "the consumer's loop met an error");
         self.note_error(error);
     }
 

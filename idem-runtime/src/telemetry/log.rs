@@ -8,6 +8,7 @@ use tracing::field::{Empty, display};
 
 use crate::error::Error;
 use crate::telemetry::ending::{Ending, ErrorFields};
+use crate::util::redact::redact;
 
 static SHOWS_KEYS: AtomicBool = AtomicBool::new(true);
 
@@ -28,9 +29,9 @@ pub fn shows_keys() -> bool {
     SHOWS_KEYS.load(Ordering::Relaxed)
 }
 
-/// Returns the first 1,000 bytes of an error's text, which may quote a whole message.
-pub(crate) fn cut(error: &str) -> &str {
-    &error[..error.floor_char_boundary(1000)]
+/// Returns what logs may show of an error's text.
+pub(crate) fn shown_error(error: &str) -> Option<String> {
+    shows_keys().then(|| redact(error).into_owned())
 }
 
 /// The `tracing` span of one delivery, and what its failure event needs.
@@ -83,7 +84,7 @@ pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFi
     } = failure;
     let text = error.filter(|_| shows_keys()).map(|error| match error {
         // This is the only error whose text includes one of the user's.
-        Error::EffectFailed { .. } => cut(&error.to_string()).to_owned(),
+        Error::EffectFailed { .. } => redact(&error.to_string()).into_owned(),
         _ => error.to_string(),
     });
     let error = text.map(display);

@@ -41,11 +41,7 @@ pub(crate) fn circuit_opened(consumer: &str, error: &str) -> OpenCircuit {
     #[cfg(feature = "tracing")]
     {
         let group = crate::verdict::group::id(error);
-        let error = if crate::telemetry::log::shows_keys() {
-            Some(crate::telemetry::log::cut(error))
-        } else {
-            None
-        };
+        let error = crate::telemetry::log::shown_error(error);
         tracing::warn!(target: "idem", consumer, group, error, handler = consumer, "outage began");
     }
     open

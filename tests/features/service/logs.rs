@@ -84,6 +84,33 @@ fn p18_the_log_has_the_field_and_the_position_of_a_decoding_error_but_no_value()
     assert!(!log.contains("sk_live"), "{log}");
 }
 
+#[idempotent(key = "id", consumer = "fetches", attempts = 1, retain = "forever")]
+async fn fetch(_: &mut PgConnection, MessageId(id): MessageId) -> anyhow::Result<()> {
+    anyhow::bail!("error sending request for url (https://ann:sk_live@api.test/orders?token=sk_live)")
+}
+
+#[tokio::test]
+async fn scenario_a_request_with_a_token_fails_and_is_replayed() {
+    if std::env::var("IDEM_TEST_LOG").is_ok_and(|listener| !listener.is_empty()) {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    }
+    let test = Test::new().await;
+    test.send("paid", "1", "");
+    test.settle(test.consumer().on("#", fetch)).await;
+    test.replay_all().await;
+    test.settle(test.consumer().on("#", fetch)).await;
+    assert_has(&test.letters().await[0], "?token=sk_live");
+}
+
+#[test]
+fn p18_the_log_has_neither_the_query_nor_the_password_of_a_url_in_an_error() {
+    for listener in ["", "subscriber"] {
+        let log = stderr_of("logs::scenario_a_request_with_a_token_fails_and_is_replayed", listener);
+        assert_has(&log, "(https://…@api.test/orders?…)");
+        assert!(!log.contains("sk_live"), "{log}");
+    }
+}
+
 fn stderr_with(listener: &str) -> String {
     stderr_of("logs::scenario_a_service_recovers_from_an_outage", listener)
 }

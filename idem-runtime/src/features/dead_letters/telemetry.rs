@@ -15,11 +15,11 @@ use crate::telemetry::{
 #[cfg(feature = "tracing")]
 use crate::telemetry::{
     ending::ErrorFields,
-    log::{cut, shows_keys},
+    log::{shown_error, shows_keys},
 };
 use crate::verdict::new_group::FirstLetter;
 
-/// Returns a key or the text of an error, unless the program hides those from its logs.
+/// Returns a key, unless the program hides keys from its logs.
 #[cfg(feature = "tracing")]
 pub(crate) fn shown(text: &str) -> Option<&str> {
     if shows_keys() && !text.is_empty() {
@@ -47,7 +47,7 @@ pub(crate) fn given_up(
     #[cfg(feature = "tracing")]
     {
         let key = shown(message.name());
-        let error = shown(cut(error));
+        let error = shown_error(error);
         if is_detail {
             tracing::info!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
         } else {
@@ -65,9 +65,9 @@ pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
     LETTER_GROUPS.series(&[label(consumer)]).counter().increment(1);
     #[cfg(feature = "tracing")]
     if is_detail {
-        tracing::info!(target: "idem", consumer, letter = id, group, error = shown(cut(error)), "new group of letters");
+        tracing::info!(target: "idem", consumer, letter = id, group, error = shown_error(error), "new group of letters");
     } else {
-        tracing::warn!(target: "idem", consumer, letter = id, group, error = shown(cut(error)), "new group of letters");
+        tracing::warn!(target: "idem", consumer, letter = id, group, error = shown_error(error), "new group of letters");
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error
     #[cfg(feature = "metrics")]
     REPLAYS.series(&[label(consumer), outcome]).counter().increment(1);
     #[cfg(feature = "tracing")]
-    tracing::info!(target: "idem", consumer, letter, outcome, error = error.map(cut).and_then(shown), handler = consumer, "replay ended");
+    tracing::info!(target: "idem", consumer, letter, outcome, error = error.and_then(shown_error), handler = consumer, "replay ended");
 }
 
 pub(crate) fn replayer_failed(error: &Error) {
@@ -83,7 +83,7 @@ pub(crate) fn replayer_failed(error: &Error) {
     {
         let kind = ErrorFields::from_error(error).kind;
         let error = error.to_string();
-        tracing::warn!(target: "idem", kind, error = shown(&error), "replaying failed");
+        tracing::warn!(target: "idem", kind, error = shown_error(&error), "replaying failed");
     }
 }
 

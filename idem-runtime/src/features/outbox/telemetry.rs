@@ -11,7 +11,7 @@ use crate::features::outbox::outgoing::Outgoing;
 #[cfg(feature = "metrics")]
 use crate::telemetry::catalog::{OUTBOX_AGE, OUTBOX_OLDEST, OUTBOX_SENDS, OUTBOX_STUCK};
 #[cfg(feature = "tracing")]
-use crate::telemetry::log::shows_keys;
+use crate::telemetry::log::shown_error;
 #[cfg(feature = "metrics")]
 use crate::telemetry::shares::{Combine, PoolGauges};
 #[cfg(feature = "metrics")]
@@ -38,7 +38,7 @@ pub(super) fn refused(event: &Outgoing, attempts: u32, is_dead: bool, error: &st
     {
         let id = event.id();
         let topic = event.topic();
-        let error = if shows_keys() { Some(error) } else { None };
+        let error = shown_error(error);
         if is_dead {
             tracing::error!(target: "idem", id, topic, attempts, error, "event given up");
         } else {
@@ -49,7 +49,7 @@ pub(super) fn refused(event: &Outgoing, attempts: u32, is_dead: bool, error: &st
 
 pub(super) fn relay_failed(error: &dyn Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: "idem", error = shows_keys().then(|| error.to_string()), "relaying failed");
+    tracing::warn!(target: "idem", error = shown_error(&error.to_string()), "relaying failed");
 }
 
 pub(super) fn round_ended(cursor: i64, in_memory: usize) {
