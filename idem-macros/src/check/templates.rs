@@ -33,14 +33,15 @@ fn refuse(argument: &str, expression: &Expr, consequence: &str, errors: &mut Err
         return;
     }
     let tuple = chain.parts.join(", ");
-    let mut text = format!(
-        "`{argument}` is a Rust expression, not a template, so this computes one number, which different messages share; write the tuple `({tuple})`, and mind that {consequence}"
-    );
-    if !chain.has_braces {
+    let arithmetic = if chain.has_braces {
+        String::new()
+    } else {
         let code = code(expression);
-        text += &format!("; if you mean the arithmetic, write `({code})`, which keeps the claims");
-    }
-    errors.at(expression, text);
+        format!("; if you mean the arithmetic, write `({code})`, which keeps the claims")
+    };
+    errors.at(expression, format!(
+        "`{argument}` is a Rust expression, not a template, so this computes one number, which different messages share; write the tuple `({tuple})`, and mind that {consequence}{arithmetic}"
+    ));
 }
 
 /// The operands and operators of an expression such as `{a}-{b}/{c}`.

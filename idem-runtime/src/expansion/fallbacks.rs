@@ -48,6 +48,7 @@ pub struct Empty;
 pub struct Constant;
 
 impl Constant {
+    #[must_use]
     pub fn classify(&self) -> Self {
         Self
     }

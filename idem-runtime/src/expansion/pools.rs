@@ -62,6 +62,7 @@ impl<T: ?Sized> Deref for Pool<T> {
 pub struct Harmless;
 
 impl Harmless {
+    #[must_use]
     pub fn classify(&self) -> Self {
         Self
     }

@@ -11,7 +11,7 @@ pub(crate) fn whole(key: &str) -> Option<&'static str> {
 }
 
 /// Returns the placeholder that a key's stored form ends in: as the last part of a tuple, after a sender's name and a colon, or
-/// after a CloudEvent's source and a space.
+/// after an envelope's source and a space.
 pub(crate) fn last(key: &str) -> Option<&'static str> {
     let starts = key.match_indices(['|', ':', ' ']).map(|(at, _)| at + 1);
     starts.filter_map(|start| key.get(start..)).find_map(whole)
