@@ -417,12 +417,18 @@ impl DeliveryPrinter<'_> {
         let counted = own("source");
 
         let mut statements = TokenStream::new();
-        let mut source = signature::source_name(self.transaction).into_token_stream();
+        let name = signature::source_name(self.transaction);
+        let mut source = name.to_token_stream();
         // Clone the pool, so that the parameter which holds it is not borrowed while the body runs.
         if self.args.has("pool") {
             let cloned = self.cloned_pool();
             statements.extend(quote!(let #pool = #cloned;));
             source = quote!(&#pool);
+        } else if name.to_string().starts_with('_') {
+            // The user has marked the parameter as unused, and cannot help that the expansion uses it.
+            let given = own("given");
+            statements.extend(quote!(#[allow(clippy::used_underscore_binding)] let #given = #name;));
+            source = given.into_token_stream();
         }
 
         // Create `runs`. With `coalesce`, tell it the consumer and the lane, which choose the transaction to share.
