@@ -11,6 +11,25 @@ const MAX_KEY_LENGTH: usize = 255;
 
 /// The extractor for the header `Idempotency-Key`, for the handler of an [`endpoint`](crate::endpoint()). A request whose
 /// key is missing or malformed gets a 400. A key has up to 255 ASCII characters, with or without quotes.
+///
+/// ```
+/// use axum::{Extension, http::StatusCode};
+/// use idem::prelude::*;
+///
+/// #[derive(Clone)]
+/// struct Client(String);
+///
+/// #[idempotent(key = "idempotency.of(&client.0)", fingerprint = "cents", consumer = "debits", replay)]
+/// async fn debit(
+///     tx: &mut Tx<Sqlite>,
+///     idempotency: IdempotencyKey,
+///     Extension(client): Extension<Client>,
+///     axum::Json(cents): axum::Json<i64>,
+/// ) -> anyhow::Result<Reply<i64>> {
+///     sqlx::query("INSERT INTO debits VALUES (?, ?)").bind(&client.0).bind(cents).execute(tx).await?;
+///     Ok(Reply(StatusCode::CREATED, cents))
+/// }
+/// ```
 #[derive(Debug, Clone)]
 pub struct IdempotencyKey(String);
 

@@ -173,6 +173,14 @@ impl Webhook {
     /// Also accepts this secret, during a rotation. Fails if it is invalid, or if the webhook has your own function.
     ///
     /// A secret that cannot be right, such as an API key or one in quotes, causes a warning at startup.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(old_secret: &str, new_secret: &str) -> anyhow::Result<()> {
+    /// let stripe = Webhook::stripe(new_secret)?.or_secret(old_secret)?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn or_secret(mut self, secret: &str) -> Result<Self, Error> {
         let Check::Signed(sender, keys) = &mut self.check else {
             return Err(Error::Settings(
@@ -199,6 +207,17 @@ impl Webhook {
     ///
     /// The library's functions need the whole id. The command line and the console suggest it if you leave out the
     /// name, and `idem send` warns if the type has a name that the id lacks.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # #[idempotent(key = "id", consumer = "book")]
+    /// # async fn book(_: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> { Ok(()) }
+    /// # async fn example(service: Service<Postgres>, secret: &str) -> anyhow::Result<()> {
+    /// let bank = Webhook::standard(secret)?.name("bank")?;
+    /// let service = service.webhook("/bank", bank).on("bank:payment.received", book);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn name(mut self, name: impl Into<String>) -> Result<Self, Error> {
         let name = name.into();
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
@@ -244,6 +263,14 @@ impl Webhook {
     /// first 20 messages has a key or a `null` there, that needs attention in `idem status` until one has.
     ///
     /// The order is that of **arrival**, which for most senders is not the order in which things have happened.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(secret: &str) -> anyhow::Result<()> {
+    /// let stripe = Webhook::stripe(secret)?.key("/data/object/customer")?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn key(mut self, pointer: &'static str) -> Result<Self, Error> {
         check_pointer(pointer)?;
         self.key = Some(pointer);

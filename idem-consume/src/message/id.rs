@@ -29,6 +29,15 @@ pub(crate) const NEEDS_ENVELOPE: &str = "needs an envelope; call `envelope(…)`
 ///
 /// If a service's routes have an `Envelope`, an id that is not found on the outer message is looked up inside the
 /// envelope.
+///
+/// ```
+/// # use idem::prelude::*;
+/// # async fn example(service: Service<Postgres>, queue: impl idem::consumer::Broker) -> anyhow::Result<()> {
+/// // Each message is a JSON object such as `{"order": {"id": "o-17"}}`.
+/// let service = service.broker(queue, Id::Field("/order/id"));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Id {

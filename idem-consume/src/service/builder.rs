@@ -66,8 +66,8 @@ use crate::service::server::{Listen, Served};
 /// # Failures
 ///
 /// The builder's methods do not fail. [`run`](Self::run) reports settings that cannot work, and changes to handlers that
-/// would repeat messages, before it takes a message. From then on, it retries a handler that fails with a transient error,
-/// and stores a dead letter for any other. While the database or a broker is down, the service waits, and its
+/// would repeat messages, before it takes a message. From then on, it retries a handler after any error that is not marked
+/// as permanent, until its attempts are used up. While the database or a broker is down, the service waits, and its
 /// [health](Self::monitor) is false.
 #[must_use = "a service does nothing until it is run"]
 pub struct Service<DB: Backend, S = ()> {
@@ -219,6 +219,25 @@ impl<DB: Backend> Service<DB> {
 
     /// Sets the value that handlers receive as [`State`](super::State), such as the client of a provider. Each call gets a
     /// clone.
+    ///
+    /// ```
+    /// use idem::prelude::*;
+    ///
+    /// #[derive(Clone)]
+    /// struct Prices {
+    ///     fee: i64,
+    /// }
+    ///
+    /// #[idempotent(key = "id", consumer = "fees")]
+    /// async fn charge(tx: &mut Tx<Postgres>, id: MessageId, State(prices): State<Prices>) -> anyhow::Result<()> {
+    ///     sqlx::query("UPDATE totals SET fees = fees + $1").bind(prices.fee).execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// fn shop(pool: &sqlx::PgPool) -> Service<Postgres, Prices> {
+    ///     Service::new(pool, "shop").state(Prices { fee: 30 }).on("order.paid", charge)
+    /// }
+    /// ```
     pub fn state<S>(self, state: S) -> Service<DB, S> {
         Service {
             state,
@@ -289,6 +308,16 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Like [`publish_to`](Self::publish_to), for a relay with your own settings.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # use std::time::Duration;
+    /// # async fn example(service: Service<Postgres>, pool: &sqlx::PgPool, broker: impl idem::outbox::Publisher + 'static) -> anyhow::Result<()> {
+    /// let relay = idem::Outbox::new(pool).relay(broker).max_age(Duration::from_hours(24));
+    /// let service = service.relay(relay);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn relay(mut self, relay: Relay<DB, impl Publisher + 'static>) -> Self {
         self.settings.set_events(Events::Relay(Arc::new(relay)));
         self
@@ -301,6 +330,15 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Runs this pruner instead of the default one, or none if another program prunes.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # use std::time::Duration;
+    /// # async fn example(service: Service<Postgres>, pool: &sqlx::PgPool) -> anyhow::Result<()> {
+    /// let service = service.pruner(idem::Pruner::new(pool).every(Duration::from_hours(1)));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn pruner(mut self, pruner: impl Into<Option<Pruner<DB>>>) -> Self {
         self.settings.pruner = pruner.into();
         self.settings.has_own_pruner = true;
@@ -320,6 +358,15 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Assigns a tenant to the pool. A process with several stores needs a service for each, and a tenant for each service.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(pool_of_acme: &sqlx::PgPool) -> anyhow::Result<()> {
+    /// let acme = idem::Tenant::new("acme")?;
+    /// let service = Service::new(pool_of_acme, "shop").tenant(&acme);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn tenant(mut self, tenant: &Tenant) -> Self {
         let settings = &mut self.settings;
         settings
@@ -475,6 +522,17 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Returns a handle to the service's health. Get it before you call [`run`](Self::run), which consumes the service.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(service: Service<Postgres>) -> anyhow::Result<()> {
+    /// let monitor = service.monitor();
+    /// let check = move || async move { monitor.health().is_healthy().to_string() };
+    /// let app: axum::Router = axum::Router::new().route("/is-healthy", axum::routing::get(check));
+    /// service.serve("0.0.0.0:8080", app).run().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.settings.monitor.clone()

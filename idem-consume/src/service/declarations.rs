@@ -40,6 +40,15 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// The name stands for what the handlers have become, so it fits every environment, and accepts no other change. A rollback
     /// to the earlier declaration is accepted too. Once each environment has started with this call, you can remove it.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(service: Service<Postgres>) -> anyhow::Result<()> {
+    /// // The name comes from the error with which the start was refused.
+    /// let service = service.accept("billing:3f9a1c2e7b40");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn accept(mut self, change: impl Into<String>) -> Self {
         self.settings.accepted.push(change.into());
         self

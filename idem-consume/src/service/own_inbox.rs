@@ -59,6 +59,19 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Like [`on`](Self::on), for a handler that no other handler has to wait for: see [`Router::on_lagging`].
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # #[idempotent(key = "id", consumer = "book")]
+    /// # async fn book(_: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> { Ok(()) }
+    /// # #[idempotent(key = "id", consumer = "mail")]
+    /// # async fn mail(_: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> { Ok(()) }
+    /// # async fn example(service: Service<Postgres>) -> anyhow::Result<()> {
+    /// // While the mail provider is down, the customer's next payment is still booked.
+    /// let service = service.on("invoice.paid", book).on_lagging("invoice.paid", mail);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn on_lagging<H, P, Kind>(self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
@@ -75,6 +88,16 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// Each process counts up to fifty types for each consumer. To silence the warning about a route that only lacks
     /// its sender's name, ignore that exact type.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # #[idempotent(key = "id", consumer = "book")]
+    /// # async fn book(_: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> { Ok(()) }
+    /// # async fn example(service: Service<Postgres>) -> anyhow::Result<()> {
+    /// let service = service.on("stripe:invoice.paid", book).ignore("stripe:#");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn ignore(self, pattern: &str) -> Self {
         self.with_own_routes(|router| router.ignore(pattern))
     }
@@ -130,6 +153,17 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Like [`broker`](Self::broker), for a consumer with your own name and settings. You need this to set an
     /// [`Order`](crate::Order), or to read a second queue on the same kind of broker.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(service: Service<Postgres>, queue: impl idem::consumer::Broker) -> anyhow::Result<()> {
+    /// use idem::consumer::{Consumer, Order};
+    ///
+    /// let orders = Consumer::new("orders", queue, Id::Producer).order(Order::Header("customer"));
+    /// let service = service.broker_with(orders);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn broker_with(mut self, mut consumer: Consumer) -> Self {
         if consumer.waiting.is_none() && !consumer.waits_at_broker {
             consumer = consumer.wait_in_inbox(Waiting::new());
@@ -182,6 +216,15 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Like [`webhook`](Self::webhook), for one sender on several paths, as while it moves to a new path or API version.
     /// An event that arrives on two of them takes effect once. If the paths have different secrets, add each with
     /// [`Webhook::or_secret`].
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(service: Service<Postgres>, old_secret: &str, new_secret: &str) -> anyhow::Result<()> {
+    /// let stripe = Webhook::stripe(old_secret)?.or_secret(new_secret)?;
+    /// let service = service.webhook_at(["/stripe", "/v2/stripe"], stripe);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Panics
     ///

@@ -62,6 +62,21 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// [grace period](Self::grace), it then stops taking messages, finishes the running deliveries, and sends their
     /// events. Dropping the future is as safe as a crash.
     ///
+    /// To run a service from cron, give it a fixed time. Each run forgets any outage that the previous one suspected, so mark those that
+    /// you can recognize with `Marked::outage`.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn run(service: idem::prelude::Service<sqlx::Postgres>) -> anyhow::Result<()> {
+    /// service.run_until(tokio::time::sleep(Duration::from_mins(5))).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// A worker needs processor time between requests. If your platform suspends a process during a call to a `once()` provider, that
+    /// call's outcome is unknown, so run only a [web process](Self::consume_elsewhere) there. A frozen process also keeps its locks. On
+    /// PostgreSQL, `idle_in_transaction_session_timeout` ends those; choose a time above the longest pause in your handlers.
+    ///
     /// # Errors
     ///
     /// If the configuration cannot work, with the remedy; or if the pool is closed. An unavailable server is not an error:

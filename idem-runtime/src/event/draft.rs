@@ -78,6 +78,11 @@ impl Event {
     }
 
     /// An event in any other format, such as `application/protobuf`.
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// let event = idem::Event::bytes("invoice.printed", "application/pdf", b"%PDF-1.7".to_vec());
+    /// ```
     pub fn bytes(name: impl Into<String>, content_type: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
         let draft = label("name", name.into()).map(|name| Draft {
             name,
@@ -96,6 +101,13 @@ impl Event {
     ///
     /// Default: the key of the event that is being handled, if it came from an outbox and was passed along with
     /// [`Received::on`](crate::Received::on). Events without a key are sent in any order.
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// # let customer = 7;
+    /// let paid = idem::Event::new("invoice.paid", &500).key(customer);
+    /// let ended = idem::Event::new("subscription.ended", &()).key(customer);
+    /// ```
     pub fn key(self, key: impl Key) -> Self {
         let key = encode("key", &key).and_then(|key| label("key", key.as_str().to_owned()));
         self.set(key, |draft, key| draft.key = Some(key))
@@ -153,6 +165,13 @@ impl Event {
 
     /// Holds the event back for this time, or at most a hundred years. It is short for [`not_before`](Self::not_before) with
     /// this process's clock plus that time.
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// # use std::time::Duration;
+    /// // The order's payment has the same key, so it runs first if it comes in time.
+    /// let deadline = idem::Event::new("order.expired", &"o-17").key("o-17").delay(Duration::from_hours(72));
+    /// ```
     pub fn delay(self, time: Duration) -> Self {
         self.not_before(SystemTime::now() + time.min(Duration::from_hours(24 * 365 * 100)))
     }
@@ -169,12 +188,25 @@ impl Event {
     /// Derives the event's id from this key, its name and the [`Tenant`](crate::Tenant), and from nothing else. Use it
     /// outside a delivery, where the id is otherwise a fresh UUID of version 7: if a request is repeated, receivers
     /// then recognise its event.
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// # let request_id = "r-1";
+    /// let event = idem::Event::new("order.placed", &"o-17").id_from(("orders", request_id));
+    /// ```
     pub fn id_from(self, key: impl Key) -> Self {
         self.set(encode("id_from", &key), |draft, key| draft.id_from = Some(key))
     }
 
     /// In a batch, names the message that the event belongs to, by the same key as the handler's. Each event of a batch
     /// needs it. Elsewhere it has no effect.
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// # let clicks = [("c-1", 7)];
+    /// // In a handler with `each = "(id, page) in clicks", key = "id"`:
+    /// let events = clicks.iter().map(|(id, page)| idem::Event::new("page.viewed", page).caused_by(id));
+    /// ```
     pub fn caused_by(self, key: impl Key) -> Self {
         self.set(encode("caused_by", &key), |draft, key| draft.caused_by = Some(key))
     }

@@ -50,6 +50,15 @@ impl<DB: Backend> Inbox<DB> {
     ///
     /// Refusals are logged at a bounded rate, and counted in the metrics. A service on the same pool shows them in the
     /// console, and is unhealthy while messages cannot be stored, or wait in an inbox that no process reads.
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # async fn example(inbox: Inbox<Postgres>, secret: &str) -> anyhow::Result<()> {
+    /// let stripe = Webhook::stripe(secret)?.name("stripe")?;
+    /// let app: axum::Router = axum::Router::new().route("/stripe", inbox.webhook(stripe));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn webhook<S: Clone + Send + Sync + 'static>(&self, webhook: Webhook) -> MethodRouter<S> {
         self.webhook_at(webhook, &[])
     }
