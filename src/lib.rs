@@ -211,6 +211,7 @@ pub mod guide {
     chapter!(production);
     chapter!(promises);
     chapter!(quick_start);
+    chapter!(repairs);
     chapter!(service);
     chapter!(testing);
     chapter!(testing_handlers);

@@ -39,6 +39,14 @@ mod types;
 /// | How long are claims kept? | `retain`, `redelivery`, `business_retain`, `time`, `from_plain` |
 /// | How does it fit your code? | `pool`, `allow_pool`, `allow_lock`, `allow_shared_consumer`, `keep_type`, `crate` |
 ///
+/// | Argument | Cannot be used with |
+/// |---|---|
+/// | `version` | `business_key`, `fingerprint`, `replay`, `each`, `coalesce`, `time`, `retain`, `business_retain`, `redelivery`, effects |
+/// | `each` | `business_key`, `replay`, `retries`, `coalesce`, effects |
+/// | `coalesce` | `business_key`, `time` |
+/// | `attempts` | `time`, `no_ledger`, your own connection or transaction |
+/// | `keep_type` | `replay` |
+///
 /// A parameter under `#[effect(..)]` gets the result of a call to another system, as the module `idem::effects` explains.
 ///
 /// # The handler
@@ -119,8 +127,32 @@ pub fn idempotent(args: TokenStream, item: TokenStream) -> TokenStream {
 
 /// Gives a handler's parameter the result of a call to another system: see the module `idem::effects`.
 ///
-/// It is part of [`#[idempotent]`](macro@idempotent), and needs no import. This macro only reports an `#[effect]` that
-/// stands on an item.
+/// It is part of [`#[idempotent]`](macro@idempotent), and needs no import.
+///
+/// | Argument | Value |
+/// |---|---|
+/// | `via` | A constant `Provider`: `keyed(window)` if the provider remembers idempotency keys for that long, or `once()` if it does not support them. |
+/// | `call` | The future to await. It can use the handler's parameters, earlier effects, and references to `request` and to `key`, the idempotency key. |
+/// | `request` | Optional, but recommended: the call's input. It is stored, so a repeated call sends the same data, even after a deploy. |
+/// | `read` | Instead of `request`: a future that builds the request from the database. |
+/// | `find` | Optional: a future that asks the provider whether a call went through. |
+/// | `name` | The effect's name in the ledger. It defaults to the parameter's name. |
+/// | `no_ledger` | Relies on the provider's keys alone, which must outlast `redelivery`. Nothing is recorded, so you cannot combine it with `attempts`, `business_key`, `read` and `find`. |
+///
+/// Several effects run in the order of their parameters. They cannot run inside your own transaction. A call that is safe to repeat can
+/// stay in the body. To make it without holding a connection, declare `Provider::keyed(Duration::MAX)`, and pass `key` to your client,
+/// which may ignore it.
+///
+/// Every idempotency key includes the service's namespace, so that a copy of production never gets production's responses. Without a
+/// service, enable the feature `effects`, and call `idem::effects::set_namespace` at startup. Callers don't pass an effect's parameter.
+///
+/// # Limits
+///
+/// - While a `once()` provider times out, every message becomes uncertain. The same happens while it is unreachable, unless you report
+///   that as a rejection.
+/// - While `find` is being asked, the message is retried. That uses no attempts, but a broker still counts any redeliveries.
+/// - If an action is requested again after its business key was pruned, the call has the same idempotency key as before, and may get the
+///   earlier result.
 #[proc_macro_attribute]
 pub fn effect(_: TokenStream, item: TokenStream) -> TokenStream {
     expand::effect(&item.into()).into()

@@ -108,6 +108,7 @@ fn item(file: &str) -> io::Result<&'static str> {
         "idem-consume/src/brokers/sqs.rs" => "optional::sqs",
         "idem-consume/src/inbox.rs" => "optional::Inbox",
         "idem-consume/src/service/router.rs" => "optional::Router",
+        "idem-macros/src/lib.rs" => "effect",
         "idem-macros/statements.md" => "idempotent",
         "idem-runtime/src/features/archive.rs" => "retention::Archive",
         "idem-runtime/src/features/coalescing.rs" => "coalescing",

@@ -1,12 +1,28 @@
 //! Kafka, through [`rdkafka`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html);
 //! this page has the details.
 //!
+//! # Before you deploy
+//!
+//! The feature compiles librdkafka, which needs C and C++ compilers and `make`. Records with different keys run concurrently, even
+//! within a partition.
+//!
+//! - A group's offsets expire seven days after it last ran, and it then starts again. So keep claims for longer than `retention.ms`
+//!   plus `segment.ms`, or forever if the topic is compacted.
+//! - Adding partitions moves keys, so let the consumers catch up first.
+//! - To accept tombstones, take `Option<Json<T>>`, and read the id from a header or the position.
+//! - For a new group, choose [cooperative rebalancing](#switching-to-cooperative-rebalancing), so that a killed process does not stop
+//!   the other members.
+//!
 //! # Connecting
 //!
 //! TLS, SCRAM and [OAuth](Topic::oauth) need the feature `tls`, which links OpenSSL, or else rdkafka's own `ssl` or
 //! `ssl-vendored`. Then [`set`](Topic::set) `security.protocol`. A private CA's file goes into `ssl.ca.location`,
 //! and a client's certificate and key into `ssl.certificate.location` and `ssl.key.location`. The properties also apply
 //! to `declare`, the doctor and the copies of dead letters. All of Kafka's compression codecs are built in.
+//!
+//! OpenSSL needs `libssl-dev` and `pkg-config` to build. Give the publisher the same properties as the topic. Add the crate
+//! `openssl-sys`, and call `openssl_sys::init()` first in `main`. Otherwise a service that has stopped while Kafka was unreachable can
+//! end with a segmentation fault, because OpenSSL frees its state while the client is still closing. That loses no message.
 //!
 //! # Offsets
 //!
@@ -119,7 +135,7 @@
 //! # What is not tested
 //!
 //! The tests run on Tansu and on librdkafka's mock cluster, where most faults are injected error codes. Apache Kafka,
-//! compaction and Amazon MSK are untested. For TLS and OAuth, a proxy answers in the broker's place. Neither server can
+//! compaction, a successful SCRAM login and Amazon MSK are untested. For TLS and OAuth, a proxy answers in the broker's place. Neither server can
 //! add partitions or fence a static member, so a proxy hides partitions at first, and static membership is untested.
 //!
 //! Of cooperative rebalancing and the group protocol of Kafka 4, only joining and committing are tested. To avoid

@@ -1,6 +1,20 @@
 //! Amazon SQS, through [`aws_sdk_sqs`]. Start with
 //! [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
+//! # Before you deploy
+//!
+//! The re-exported SDK only has an HTTP client with the feature `tls`, or with its own default features. The consumer needs the
+//! permissions `GetQueueUrl`, `GetQueueAttributes`, `ReceiveMessage`, `DeleteMessage` and `ChangeMessageVisibility`.
+//! [`declare`](Queue::declare) also needs `CreateQueue`, and `copy_dead_letters` needs `SendMessage`.
+//!
+//! - **Set alarms on SQS's own dead-letter queue, and on `ApproximateAgeOfOldestMessage`.** After `maxReceiveCount` receives, SQS moves
+//!   a message without saying why, and it leaves no trace of one that expires. On a standard queue, that metric ignores messages that
+//!   have been received three times.
+//! - `declare` creates queues that keep messages for 14 days. To allow for one redrive, set `redelivery` to `"28d"`, or to `"42d"` on a
+//!   FIFO queue.
+//! - On a standard queue, a service refuses an order or `Id::Event`, unless you choose `Order::Any`, or call `waive("order")` to keep
+//!   the order only within each process.
+//!
 //! # Visibility
 //!
 //! The loop extends the [visibility timeout](Queue::visibility_timeout) of all messages that it has, running or
