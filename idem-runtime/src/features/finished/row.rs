@@ -9,7 +9,7 @@ use crate::backend::statement::{Statement, Value};
 use crate::backend::syntax::{Syntax, milliseconds};
 use crate::backend::tables::optional::FINISHED_TABLE;
 use crate::event::id::key_hash;
-use crate::features::finished::call::{CallOutcome, EndedCall};
+use crate::features::finished::call::EndedCall;
 use crate::features::inbox::row::{NewRow, shown};
 use crate::features::inbox::wait::LONGEST;
 use crate::message::key::MAX_KEY_BYTES;
@@ -20,10 +20,6 @@ pub(crate) const VERSION: u32 = 1;
 
 /// The most rows in one INSERT. SQLite takes 32,766 parameters.
 const MOST_ROWS: usize = 1000;
-
-/// The columns that have a parameter, in the order of [`NewMessage::own_row`].
-const COLUMNS: &str = "message_id, handler, digest, outcome, source, message_type, sent_at, key_hash, is_whole, \
-    ordering_key, headers, payload, arrival, has_ledger";
 
 /// Returns the hash under which messages with this ordering key are found.
 pub(crate) fn hash_of_key(key: &[u8]) -> i64 {
@@ -53,8 +49,54 @@ pub struct NewMessage {
     pub calls: Vec<EndedCall>,
 }
 
-/// A row's primary key, with the outcome of a call in place of its name.
-type RowKey = (String, &'static str, String, Option<CallOutcome>);
+/// The primary key of a row.
+#[derive(Default, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey {
+    message_id: String,
+    handler: &'static str,
+    digest: String,
+    outcome: String,
+}
+
+/// The other columns of a row, which [`FINISHED_TABLE`] describes. A message's own row and a call's row each leave some empty.
+#[derive(Default)]
+struct Row {
+    source: Option<String>,
+    message_type: Option<String>,
+    sent_at: Option<u128>,
+    key_hash: Option<i64>,
+    is_whole: Option<bool>,
+    ordering_key: Vec<u8>,
+    headers: Vec<u8>,
+    payload: Vec<u8>,
+    arrival: Option<u128>,
+    has_ledger: Option<bool>,
+}
+
+impl Row {
+    /// The columns that have a parameter, in the order of [`into_values`](Self::into_values).
+    const COLUMNS: &str = "message_id, handler, digest, outcome, source, message_type, sent_at, key_hash, is_whole, \
+        ordering_key, headers, payload, arrival, has_ledger";
+
+    fn into_values(self, key: &RowKey) -> Vec<Value> {
+        vec![
+            Value::key(&*key.message_id),
+            Value::key(key.handler),
+            Value::key(&*key.digest),
+            Value::key(&*key.outcome),
+            Value::key(self.source.as_deref()),
+            Value::key(self.message_type.as_deref()),
+            self.sent_at.map_or(Value::Number(None), Value::number),
+            Value::Number(self.key_hash),
+            Value::Number(self.is_whole.map(i64::from)),
+            Value::Bytes(self.ordering_key),
+            Value::Bytes(self.headers),
+            Value::Bytes(self.payload),
+            self.arrival.map_or(Value::Number(None), Value::number),
+            Value::Number(self.has_ledger.map(i64::from)),
+        ]
+    }
+}
 
 impl NewMessage {
     /// The size of the message's key, headers and payload.
@@ -74,10 +116,10 @@ impl NewMessage {
 
         let now = sql.now;
         let expires_at = format!("{now} + {}", time.min(LONGEST).as_millis());
-        let into = format!("idem_finished ({COLUMNS}, version, kept_at, expires_at)");
+        let into = format!("idem_finished ({}, version, kept_at, expires_at)", Row::COLUMNS);
         let columns = |_, row: &[String]| format!("{}, {VERSION}, {now}, {expires_at}", row.join(", "));
         let or_update = format!("{} expires_at = {expires_at}", (sql.or_update)(FINISHED_TABLE.key));
-        let mut rows = rows.into_values().peekable();
+        let mut rows = rows.into_iter().map(|(key, row)| row.into_values(&key)).peekable();
         let mut statements = Vec::new();
         while rows.peek().is_some() {
             let insert = (sql.insert)(&into, rows.by_ref().take(MOST_ROWS).collect(), &columns);
@@ -86,19 +128,27 @@ impl NewMessage {
         statements
     }
 
-    fn add_rows(self, rows: &mut BTreeMap<RowKey, Vec<Value>>) {
+    fn add_rows(self, rows: &mut BTreeMap<RowKey, Row>) {
         let digest = self.digest();
         for call in &self.calls {
             let none = [String::new()];
             let keys = if call.keys.is_empty() { &none[..] } else { &call.keys };
             for key in keys {
-                let row_key = (key.clone(), call.handler.consumer, digest.clone(), Some(call.outcome));
-                rows.insert(row_key, self.call_row(&digest, call, key));
+                let key = RowKey {
+                    message_id: key.clone(),
+                    handler: call.handler.consumer,
+                    digest: digest.clone(),
+                    outcome: call.outcome.name().to_owned(),
+                };
+                rows.insert(key, self.call_row(call));
             }
         }
-        let id = shown(&self.id, MAX_KEY_BYTES);
-        let row = self.own_row(&id, &digest);
-        rows.insert((id, "", digest, None), row);
+        let key = RowKey {
+            message_id: shown(&self.id, MAX_KEY_BYTES),
+            digest,
+            ..RowKey::default()
+        };
+        rows.insert(key, self.into_own_row());
     }
 
     /// The headers are left out, because they may differ between the deliveries of one message.
@@ -113,43 +163,29 @@ impl NewMessage {
         hex::encode(&digest.finalize()[..16])
     }
 
-    fn own_row(self, id: &str, digest: &str) -> Vec<Value> {
+    fn into_own_row(self) -> Row {
         let is_whole = self.bytes() <= NewRow::MAX_BYTES;
-        let content = |bytes| Value::Bytes(if is_whole { bytes } else { Vec::new() });
-        vec![
-            Value::key(id),
-            Value::key(""),
-            Value::key(digest),
-            Value::key(""),
-            Value::key(&*self.source),
-            Value::key(&*shown(&self.message_type, 255)),
-            Value::number(milliseconds(self.sent)),
-            Value::Number(self.key.as_deref().map(hash_of_key)),
-            Value::number(is_whole),
-            content(self.key.unwrap_or_default()),
-            content(encode_headers(&self.headers)),
-            content(self.payload),
-            Value::Number(None),
-            Value::Number(None),
-        ]
+        let mut row = Row {
+            source: Some(self.source),
+            message_type: Some(shown(&self.message_type, 255)),
+            sent_at: Some(milliseconds(self.sent)),
+            key_hash: self.key.as_deref().map(hash_of_key),
+            is_whole: Some(is_whole),
+            ..Row::default()
+        };
+        if is_whole {
+            row.ordering_key = self.key.unwrap_or_default();
+            row.headers = encode_headers(&self.headers);
+            row.payload = self.payload;
+        }
+        row
     }
 
-    fn call_row(&self, digest: &str, call: &EndedCall, key: &str) -> Vec<Value> {
-        vec![
-            Value::key(key),
-            Value::key(call.handler.consumer),
-            Value::key(digest),
-            Value::key(call.outcome.name()),
-            Value::Key(None),
-            Value::Key(None),
-            Value::Number(None),
-            Value::Number(None),
-            Value::Number(None),
-            Value::Bytes(Vec::new()),
-            Value::Bytes(Vec::new()),
-            Value::Bytes(Vec::new()),
-            Value::number(self.arrival.as_nanos()),
-            Value::number(call.handler.effect_facts.iter().all(|effect| effect.has_ledger)),
-        ]
+    fn call_row(&self, call: &EndedCall) -> Row {
+        Row {
+            arrival: Some(self.arrival.as_nanos()),
+            has_ledger: Some(call.handler.effect_facts.iter().all(|effect| effect.has_ledger)),
+            ..Row::default()
+        }
     }
 }
