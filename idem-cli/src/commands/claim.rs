@@ -199,8 +199,7 @@ fn variants(key: &str) -> Vec<(String, &'static str)> {
     }
 
     // `|` separates the parts of a composite key, so within one part it is stored with a backslash.
-    let escaped = key.replace('\\', "\\\\").replace('|', "\\|");
-    if escaped != key {
+    for escaped in idem::internal::spellings(key).into_iter().skip(1) {
         variants.push((escaped, "it as a single text, with a `\\` before each `|` and `\\`"));
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use idem::Backend;
-use idem::operator::ErasurePlan;
+use idem::operator::{ErasurePlan, Matches, ObjectionKind};
 use serde::Serialize;
 
 use super::action::{self, Outcome, actions, explain};
@@ -16,6 +16,9 @@ use crate::text;
 
 const RIGHTS: &str = "SELECT, UPDATE and DELETE on idem's tables";
 
+const HOW_TO_PICK: &str =
+    "add `--ordering-key KEY` for each, `--no-ordering-key` for those without one, or `--all-matches`";
+
 #[derive(Serialize)]
 struct Document {
     dry_run: bool,
@@ -23,6 +26,8 @@ struct Document {
     erased: BTreeMap<&'static str, u64>,
     /// The keys under which nothing was stored.
     unmatched: Vec<String>,
+    /// The ids of the later events and jobs that are left.
+    left: Vec<String>,
     #[serde(flatten)]
     outcome: Outcome,
 }
@@ -32,18 +37,22 @@ struct Document {
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) -> Result<Report, Failure> {
     database.require_claims().await?;
     let actions = actions(database);
-    let explain = explain(database.explain(RIGHTS), &[]);
+    let explain = explain(database.explain(RIGHTS), &[(ObjectionKind::Doubtful, HOW_TO_PICK)]);
     let mut plan = actions
-        .plan_erasure(&args.keys, args.consumer.as_deref())
+        .plan_erasure_of(&args.keys, args.consumer.as_deref(), &matches(args))
         .await
         .map_err(&explain)?;
     let document = |plan: &ErasurePlan, outcome| Document {
         dry_run: args.dry_run,
         erased: plan.found.iter().copied().collect(),
         unmatched: plan.unmatched.clone(),
+        left: plan.left.clone(),
         outcome,
     };
-    let (notes, are_keys_clean) = unmatched_notes(&plan);
+    let (mut notes, are_keys_clean) = unmatched_notes(&plan);
+    if let Some(warning) = plan.warning() {
+        notes = format!("{notes}\n{}", action::sentences(&[], &[warning]));
+    }
     let report = |text: String, document: &Document| Ok(Report::new(text + &notes, document)?.yes_if(are_keys_clean));
 
     let keys = text::list(&args.keys);
@@ -84,6 +93,20 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) 
     }
 
     report(text, &document(&plan, Outcome::from(&applied)))
+}
+
+fn matches(args: &EraseArgs) -> Matches {
+    let mut picked: Vec<Option<String>> = args.ordering_key.iter().cloned().map(Some).collect();
+    if args.no_ordering_key {
+        picked.push(None);
+    }
+    if args.all_matches {
+        Matches::All
+    } else if picked.is_empty() {
+        Matches::Unambiguous
+    } else {
+        Matches::WithOrderingKeys(picked)
+    }
 }
 
 /// Returns notes on the keys that matched nothing, and `false` if one of those was probably meant to be another.

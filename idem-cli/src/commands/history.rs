@@ -62,8 +62,7 @@ pub(super) async fn run<DB: Backend>(
     key: Option<String>,
     limit: u32,
 ) -> Result<Report, Failure> {
-    // Also search for it as a business key, which is stored with a leading `|`.
-    let keys: Vec<String> = key.into_iter().flat_map(|key| [format!("|{key}"), key]).collect();
+    let keys = key.as_deref().map_or_default(idem::internal::stored_forms);
     let records = actions(database).history(&keys, limit).await;
     let Some(records) = records.map_err(database.explain("SELECT on idem_history"))? else {
         let what = "the table `idem_history` is missing, or this user may not read it";

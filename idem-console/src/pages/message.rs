@@ -49,12 +49,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     }
 
     let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
-    // Put the key as it is stored into the "Erase data" link. The search also accepts other spellings of an id, but
-    // erasing needs the exact one.
-    let erase = visit.url_with(
-        "/message/erase",
-        &Params::single("id", story.stored_key(id).unwrap_or(id)),
-    );
+    let erase = visit.url_with("/message/erase", &Params::single("id", id));
     let erase =
         html! { @if visit.may_change() && visit.shows_data() { a.button.danger href=(erase) { "Erase data…" } } };
 

@@ -20,11 +20,17 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Some(keep) = self.shared.keeper().filter(|_| !self.is_kept) else {
             return Ok(());
         };
+        let is_ignored = self.calls.is_empty() && self.unroutable.is_none();
+        // A copy was kept when its message arrived, and has nothing to add without a call.
+        if is_ignored && self.copy_for.is_some() {
+            return Ok(());
+        }
         let arrived = self.key_permit.as_ref().map_or_else(Instant::now, KeyPermit::arrived);
         let store = |_| {
             let storing = keep(Finished {
                 message: &self.message.received,
                 key: self.message.key.as_deref().or(self.copy_key.as_deref()),
+                is_ignored,
                 sent: self.message.count.sent,
                 arrived,
                 calls: self.calls.iter().filter_map(HandlerCall::ended).collect(),

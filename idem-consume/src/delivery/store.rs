@@ -58,6 +58,7 @@ pub(crate) struct Finished<'a> {
     pub(crate) message: &'a Received,
     /// The key that orders the message.
     pub(crate) key: Option<&'a [u8]>,
+    pub(crate) is_ignored: bool,
     pub(crate) sent: SystemTime,
     pub(crate) arrived: Instant,
     pub(crate) calls: Vec<EndedCall>,

@@ -346,8 +346,8 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Keeps each finished message for this long, so that operators can `idem trace` it and `idem rerun` it. This is off by
-    /// default, because it keeps the payloads and headers, with any personal data in them. Messages that are
-    /// ignored are kept too.
+    /// default, because it keeps the payloads and headers, with any personal data in them. An ignored message is
+    /// kept without those.
     ///
     /// A message is written to [`idem_finished`](idem::sql::FINISHED_TABLE) before it is acknowledged, with each handler's outcome
     /// and keys. While that fails, the message waits, and the service is unhealthy. A message of more than 3.8 MiB is kept without its

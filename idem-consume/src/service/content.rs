@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use idem::Received;
+use idem::internal::Caller;
 use idem::internal::decode::exact_header;
 
 use crate::error::Error;
@@ -24,6 +25,8 @@ pub struct Content {
     pub(super) inner: Arrival,
     pub(super) own_inbox: Option<AnyInbox>,
     pub(super) resends: Option<ResendWatch>,
+    /// `None` in a batch, whose messages share their handler's `Inbox` parameter.
+    pub(super) caller: Option<Caller>,
 }
 
 /// An `Inbox` without the type of its database.
@@ -42,6 +45,7 @@ impl Content {
             inner: Arrival(self.inner.0.clone()),
             own_inbox: self.own_inbox.clone(),
             resends: self.resends.clone(),
+            caller: self.caller.clone(),
         }
     }
 }

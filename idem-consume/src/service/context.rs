@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
-use idem::internal::{erased, placeholder_after, split_sender};
+use idem::internal::{Caller, erased, placeholder_after, split_sender};
 use idem::retention::Handler as Declared;
 
 use crate::brokers::INBOX;
@@ -72,11 +72,15 @@ impl Context {
             _ => Arc::clone(&message.id),
         };
         let own_inbox = self.own_inbox.clone();
+        let caller = (!declared.is_batch).then(|| Caller {
+            message_id: Arc::clone(&id),
+        });
         let content = Content {
             id,
             inner,
             own_inbox,
             resends,
+            caller,
         };
 
         if reader.system == INBOX && declared.is_keyed_by_message_id() {

@@ -68,6 +68,7 @@ impl Keeper {
             id: origin::text(finished.message, ID_HEADER).unwrap_or_default().to_owned(),
             message_type: types.unwrap_or_default().join(", "),
             key: finished.key.map(<[u8]>::to_vec),
+            is_ignored: finished.is_ignored,
             headers,
             payload: finished.message.payload().to_vec(),
             sent: finished.sent,

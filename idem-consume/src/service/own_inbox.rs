@@ -330,6 +330,7 @@ impl<S, DB: Backend> FromMessage<S> for Inbox<DB> {
         let mut inbox = inbox.ok_or(NO_INBOX)?.clone();
         let watched = message.resends.as_ref().zip(message.topic());
         inbox.job = watched.map(|(watch, topic)| watch.of_job(&message.id, topic));
+        inbox.queue.set_caller(message.caller.clone());
         Ok(inbox)
     }
 }

@@ -89,6 +89,7 @@ impl Values {
             values: self.0,
             is_fixed: false,
             is_insert: false,
+            binds_keys: false,
         }
     }
 
@@ -123,6 +124,8 @@ pub struct Statement {
     pub(crate) is_fixed: bool,
     /// Whether this is a single INSERT of new rows, which may be many or large.
     pub(crate) is_insert: bool,
+    /// Whether its [keys](Value::Key) are users' data too. It is then a single statement, which needs an open transaction on a server.
+    pub(crate) binds_keys: bool,
 }
 
 impl Statement {
@@ -137,6 +140,7 @@ impl Statement {
             all.values.extend(statement.values);
             all.is_fixed &= statement.is_fixed;
             all.is_insert = false;
+            all.binds_keys |= statement.binds_keys;
         }
         all
     }
@@ -144,8 +148,11 @@ impl Statement {
     /// Whether any value is users' data.
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     pub(crate) fn has_data(&self) -> bool {
-        let mut values = self.values.iter();
-        values.any(|value| matches!(value, Value::Text(Some(_)) | Value::Bytes(_)))
+        self.values.iter().any(|value| match value {
+            Value::Text(Some(_)) | Value::Bytes(_) => true,
+            Value::Key(Some(_)) => self.binds_keys,
+            _ => false,
+        })
     }
 
     /// Replaces the text with one that contains it.

@@ -43,6 +43,7 @@ pub(crate) fn pack(sql: &Syntax, statement: &Statement, most_slots: usize, read:
     };
     let text = replace_references(&statement.text, |index| match statement.values.get(index) {
         Some(Value::Number(number)) => or_null(*number),
+        Some(Value::Key(Some(key))) if statement.binds_keys => store(key.as_bytes(), true),
         Some(Value::Key(key)) => sql.literal_or_null(key.as_deref()),
         Some(Value::Text(text)) => or_null(text.as_ref().map(|text| store(text.as_bytes(), true))),
         Some(Value::Bytes(bytes)) => store(bytes, false),

@@ -4,6 +4,7 @@
 //! *waiting copy* is for one handler, which could not process the message when it arrived.
 
 pub(crate) mod announcements;
+pub(crate) mod caller;
 mod cancel;
 pub(crate) mod checks;
 mod counts;

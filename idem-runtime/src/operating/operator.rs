@@ -19,6 +19,7 @@
 #[cfg(all(feature = "effects", feature = "outbox"))]
 mod actions;
 mod entry;
+pub(crate) mod forms;
 #[cfg(all(feature = "metrics", feature = "effects", feature = "outbox"))]
 mod gauges;
 mod rates;
@@ -52,7 +53,7 @@ pub use crate::operating::{
     operator::actions::adopt::AdoptionPlan,
     operator::actions::change::{Change, Preview, Progress},
     operator::actions::correct::CorrectionPlan,
-    operator::actions::erase::ErasurePlan,
+    operator::actions::erase::{ErasurePlan, KeyMatch, Matches},
     operator::actions::events::{EventAction, EventGroup, EventPlan},
     operator::actions::forget::ForgetPlan,
     operator::actions::forget::period::ForgetPeriodPlan,

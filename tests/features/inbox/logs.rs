@@ -188,6 +188,29 @@ async fn p19_user_data_never_appears_in_the_text_of_logged_sql_statements() {
     until("a statement with the marker in its text", is_logged).await;
 }
 
+#[tokio::test]
+async fn an_erased_key_never_appears_in_the_text_of_logged_sql_statements() {
+    const KEY: &str = "private person";
+    statement_log::enable();
+    let world = World::new().await;
+    Tenant::new(world.fixture.name()).unwrap().assign(&world.pool).unwrap();
+    DeadLetters::new(&world.pool).migrate().await.unwrap();
+    Outbox::new(&world.pool).migrate().await.unwrap();
+    let finished = idem::internal::FinishedMessages::new(&world.pool);
+    finished.migrate().await.unwrap();
+    world
+        .execute("INSERT INTO processed_messages (consumer, message_id, result) VALUES ('billing', 'plain', '1')")
+        .await;
+
+    let actions = Actions::new(&world.pool, "tests");
+    let keys = [KEY, "plain"].map(str::to_owned);
+    let mut plan = actions.plan_erasure(&keys, None).await.unwrap();
+    assert!(actions.apply_erasure(&mut plan).await.unwrap().is_recorded);
+    assert_eq!(plan.found, [("stored result", 1)]);
+    let lines = statement_log::lines_with(KEY);
+    assert!(lines.is_empty(), "{}", lines.join("\n"));
+}
+
 /// There are more values than one statement of SQLite has parameters, and than a server has slots.
 #[tokio::test]
 async fn many_payloads_of_any_length_and_content_are_stored_unchanged() {

@@ -52,14 +52,6 @@ impl Story {
         self.trace.is_empty() && self.origin.is_none()
     }
 
-    /// Returns this id as the tables spell it, if it is the key of a claim or an effect.
-    pub(super) fn stored_key(&self, id: &str) -> Option<&str> {
-        let escaped = id.replace('\\', "\\\\").replace('|', "\\|");
-        let of_claims = self.trace.claims.iter().map(|claim| claim.key.as_str());
-        let mut keys = of_claims.chain(self.trace.effects.iter().map(|entry| entry.message.as_str()));
-        keys.find(|key| key.strip_prefix('|').unwrap_or(key) == escaped)
-    }
-
     /// Reads the event that the message came from, the events that it published, and their receivers' claims.
     async fn read_events<DB: Backend>(&mut self, app: &App<DB>, id: &str) -> Result<(), Problem> {
         // Look for an event with the message's id, first among the unsent events and then among the sent ones. Event

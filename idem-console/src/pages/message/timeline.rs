@@ -104,7 +104,7 @@ fn sent(visit: &Visit, message: &Finished) -> Item {
                 @if let Some(key) = &message.key { ", ordering key " (message_link(visit, &String::from_utf8_lossy(key))) }
             }
             @if message.bytes.is_some() { p { code { (data(visit, &String::from_utf8_lossy(&message.payload_start), 500)) } } }
-            @else { p { "Its payload was too large to keep, or has been erased." } }
+            @else if !message.is_ignored { p { "Its payload was too large to keep, or has been erased." } }
         },
     }
 }

@@ -137,6 +137,7 @@ impl<DB: Backend> Routes<DB> {
         let finished = Finished {
             message,
             key: key.as_deref(),
+            is_ignored: false,
             sent: letter.letter().first_at,
             arrived: Instant::now(),
             calls: vec![call],

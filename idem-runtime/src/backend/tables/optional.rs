@@ -99,7 +99,7 @@ pub const FINISHED_TABLE: SideTable = SideTable {
         ("sent_at", Type::Number, OPTIONAL),
         // A hash of `ordering_key`. Null if the message has none.
         ("key_hash", Type::Number, OPTIONAL),
-        // 0 if the headers and the payload were too large to keep, or have been erased.
+        // 0 if the headers and the payload were too large to keep, or have been erased. Null if the message was ignored.
         ("is_whole", Type::Number, OPTIONAL),
         ("ordering_key", Type::Bytes, OPTIONAL),
         ("headers", Type::Bytes, OPTIONAL),

@@ -45,7 +45,7 @@ impl Sender<'_> {
             let is_prepared = statement.is_fixed && script.may_prepare;
             let is_bound = is_prepared || statement.is_insert;
             match mode {
-                Mode::Current if is_bound => {
+                Mode::Current if is_bound || statement.binds_keys => {
                     self.flush().await?;
                     self.result.append(bound::execute(self.conn, statement).await?);
                 }

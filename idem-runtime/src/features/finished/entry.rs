@@ -31,12 +31,15 @@ pub struct Finished {
     pub key: Option<Vec<u8>>,
     /// When it was sent, or when it was kept if its sender's clock claims a later time.
     pub sent_at: SystemTime,
-    /// The size of its headers and payload. `None` if those were too large to keep, or have been erased.
+    /// Whether its service has ignored it, and so kept it without its headers and payload.
+    pub is_ignored: bool,
+    /// The size of its headers and payload. `None` if it was ignored, or if those were too large to keep or have been erased.
     pub bytes: Option<u64>,
     /// Its payload, up to [`PAYLOAD_BYTES`](Self::PAYLOAD_BYTES).
     pub payload_start: Vec<u8>,
     /// The calls of its handlers, in the order in which they were kept.
     pub calls: Vec<FinishedCall>,
+    pub(crate) key_hash: Option<i64>,
 }
 
 impl Finished {
@@ -68,16 +71,25 @@ pub struct FinishedCall {
 }
 
 impl<DB: Backend> FinishedMessages<DB> {
-    /// Returns the digests of the newest `limit` messages that have this ordering key, or one of these ids or claims. Returns
+    /// Returns the digests of the newest `limit` messages that have one of these ordering keys, ids or claims. Returns
     /// `None` if the table is missing, or the user may not read it.
-    pub(crate) async fn find(&self, key: &[u8], ids: &[String], limit: usize) -> Result<Option<Vec<String>>, Error> {
+    pub(crate) async fn find(
+        &self,
+        keys: &[String],
+        ids: &[String],
+        limit: usize,
+    ) -> Result<Option<Vec<String>>, Error> {
         let ids = one_of("message_id", ids.iter().map(|id| DB::SYNTAX.literal(id)));
+        let mut selects = vec![format!("SELECT digest, kept_at FROM idem_finished WHERE {ids}")];
+        for key in keys {
+            selects.push(format!(
+                "SELECT * FROM (SELECT digest, kept_at FROM idem_finished WHERE key_hash = {} ORDER BY kept_at DESC LIMIT {limit}) AS by_key",
+                hash_of_key(key.as_bytes())
+            ));
+        }
         let select = format!(
-            "SELECT digest FROM ( \
-               SELECT * FROM (SELECT digest, kept_at FROM idem_finished WHERE key_hash = {} ORDER BY kept_at DESC LIMIT {limit}) AS by_key \
-               UNION ALL SELECT digest, kept_at FROM idem_finished WHERE {ids} \
-             ) AS found GROUP BY digest ORDER BY max(kept_at) DESC LIMIT {limit}",
-            hash_of_key(key)
+            "SELECT digest FROM ({}) AS found GROUP BY digest ORDER BY max(kept_at) DESC LIMIT {limit}",
+            selects.join(" UNION ALL ")
         );
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let Some(found) = autonomous::run_if_possible(&mut guard, &FINISHED_TABLE, select).await? else {
@@ -92,7 +104,7 @@ impl<DB: Backend> FinishedMessages<DB> {
         let select = format!(
             "SELECT digest, outcome, message_id, kept_at, source, message_type, key_hash, ordering_key, sent_at, \
                CASE WHEN is_whole = 1 THEN length(headers) + length(payload) END, substr(payload, 1, {payload_bytes}), \
-               handler, rerun_at, arrival, has_ledger \
+               handler, rerun_at, arrival, has_ledger, is_whole \
              FROM idem_finished WHERE {} AND version = {VERSION}",
             one_of("digest", digests.iter().map(|digest| DB::SYNTAX.literal(digest)))
         );
@@ -137,9 +149,11 @@ fn read_message(row: &dyn Row) -> sqlx::Result<Finished> {
         message_type: row.text(5)?,
         key: row.optional_number(6)?.and(Some(key)),
         sent_at: time_of(row.number(8)?.min(row.number(3)?)),
+        is_ignored: row.optional_number(15)?.is_none(),
         bytes: row.optional_number(9)?.map(i64::unsigned_abs),
         payload_start: row.optional_bytes(10)?.unwrap_or_default(),
         calls: Vec::new(),
+        key_hash: row.optional_number(6)?,
     })
 }
 

@@ -37,6 +37,8 @@ pub struct NewMessage {
     pub message_type: String,
     /// Its ordering key.
     pub key: Option<Vec<u8>>,
+    /// Whether no handler wants it. Its headers and its payload are then left out.
+    pub is_ignored: bool,
     /// Its headers.
     pub headers: Headers,
     /// Its payload.
@@ -128,7 +130,11 @@ impl NewMessage {
         statements
     }
 
-    fn add_rows(self, rows: &mut BTreeMap<RowKey, Row>) {
+    fn add_rows(mut self, rows: &mut BTreeMap<RowKey, Row>) {
+        if self.is_ignored {
+            self.headers.clear();
+            self.payload.clear();
+        }
         let digest = self.digest();
         for call in &self.calls {
             let none = [String::new()];
@@ -160,6 +166,10 @@ impl NewMessage {
             digest.update((part.len() as u64).to_le_bytes());
             digest.update(part);
         }
+        // If another version of the service processes an ignored message, it has to add a row with the content.
+        if self.is_ignored {
+            digest.update("ignored");
+        }
         hex::encode(&digest.finalize()[..16])
     }
 
@@ -170,7 +180,7 @@ impl NewMessage {
             message_type: Some(shown(&self.message_type, 255)),
             sent_at: Some(milliseconds(self.sent)),
             key_hash: self.key.as_deref().map(hash_of_key),
-            is_whole: Some(is_whole),
+            is_whole: if self.is_ignored { None } else { Some(is_whole) },
             ..Row::default()
         };
         if is_whole {

@@ -42,6 +42,7 @@ impl<DB: Backend> FinishedMessages<DB> {
             id: uuid::Uuid::now_v7().to_string(),
             message_type: String::new(),
             key: None,
+            is_ignored: false,
             headers: Vec::new(),
             payload: Vec::new(),
             sent: SystemTime::now(),

@@ -81,10 +81,21 @@ impl<'w> Recorder<'w> {
 
     /// The statement that [`write`](Self::write) runs, unless there is nothing to write.
     pub(crate) fn statement(&self, sql: &Syntax, action: Action, subjects: &[Subject]) -> Option<String> {
+        self.statement_with(sql, &|text| sql.literal(text), action, subjects)
+    }
+
+    /// Like [`statement`](Self::statement), but writes the subjects' keys and names with `quote`.
+    pub(crate) fn statement_with(
+        &self,
+        sql: &Syntax,
+        quote: &dyn Fn(&str) -> String,
+        action: Action,
+        subjects: &[Subject],
+    ) -> Option<String> {
         if !self.is_active || subjects.is_empty() {
             return None;
         }
-        let row = |subject| format!("({}, NULL, NULL, {VERSION})", self.values(sql, action, subject));
+        let row = |subject| format!("({}, NULL, NULL, {VERSION})", self.values(sql, quote, action, subject));
         let rows: Vec<String> = subjects.iter().map(row).collect();
         Some(insert(&rows.join(", ")))
     }
@@ -118,7 +129,7 @@ impl<'w> Recorder<'w> {
         contents: [&[u8]; 2],
     ) -> sqlx::Result<()> {
         if self.is_active {
-            let columns = self.values(DB::SYNTAX, action, subject);
+            let columns = self.values(DB::SYNTAX, &|text| DB::SYNTAX.literal(text), action, subject);
             let mut values = Values::default();
             let [replaced, replacement] = contents.map(|content| values.bytes(content));
             let row = format!("({columns}, {replaced}, {replacement}, {VERSION})");
@@ -127,8 +138,8 @@ impl<'w> Recorder<'w> {
         Ok(())
     }
 
-    fn values(&self, sql: &Syntax, action: Action, subject: &Subject) -> String {
-        let text = |text: &Option<String>| sql.literal_or_null(text.as_deref());
+    fn values(&self, sql: &Syntax, quote: &dyn Fn(&str) -> String, action: Action, subject: &Subject) -> String {
+        let text = |text: &Option<String>| or_null(text.as_deref().map(quote));
         // Leave out a key that is too long for its column. A dead letter that never got a claim takes its id from a
         // header, which may have any length.
         let key = subject.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES);
@@ -137,7 +148,7 @@ impl<'w> Recorder<'w> {
             sql.literal(self.who),
             sql.literal(action.name()),
             text(&subject.consumer),
-            sql.literal_or_null(key),
+            or_null(key.map(quote)),
             text(&subject.business_key),
             or_null(subject.letter),
             text(&subject.effect),

@@ -9,7 +9,7 @@ use idem_tests::consuming::until;
 use serde_json::json;
 
 use super::Db;
-use super::shop::{DAY, PROVIDER, Release, Shop, book, note, ship};
+use super::shop::{DAY, PROVIDER, Release, Shop, book, has, note, ship};
 
 const PAYLOADS: &str = "idem_finished WHERE length(payload) > 0";
 
@@ -188,7 +188,7 @@ async fn forward(tx: &mut Tx<Db>, id: MessageId) -> anyhow::Result<()> {
 async fn erasing_a_message_leaves_its_events_events_and_those_of_a_message_whose_id_is_its_handlers_key() {
     let shop = Shop::new().await;
     let service = shop.keeping().on("checked", check_address).on("placed", forward);
-    shop.run(service.on("other", forward).ignore("forwarded"), async || {
+    shop.run(service.on("other", forward).on("forwarded", book), async || {
         shop.send("checked", ["alice"], "42").await;
         shop.send("other", ["42"], "").await;
         until("the events", async || shop.count(PAYLOADS).await == 5).await;
@@ -217,7 +217,7 @@ async fn count_stock(tx: &mut Tx<Db>, Json(stock): Json<Stock>) -> anyhow::Resul
 async fn erasing_a_message_leaves_the_dead_letter_of_another_with_the_same_handlers_key() {
     let shop = Shop::new().await;
     let broker = InMemory::new();
-    let service = shop.keeping().on("counted", count_stock).ignore("placed");
+    let service = shop.keeping().on("counted", count_stock).on("placed", book);
     let service = service.broker(broker.clone(), Id::Producer);
     shop.run(service, async || {
         broker.publish_to("counted", "ann", &[], r#"["tea", 1, 5]"#);
@@ -243,7 +243,7 @@ async fn erasing_a_message_leaves_the_events_of_messages_that_share_its_handlers
     let shop = Shop::new().await;
     let broker = InMemory::new();
     let service = shop.keeping().on("counted", count_stock).on("paid", check_address);
-    let service = service.ignore("placed").broker(broker.clone(), Id::Producer);
+    let service = service.on("placed", book).broker(broker.clone(), Id::Producer);
     shop.run(service, async || {
         // These direct calls publish events whose causes are `tea` and `1001`.
         let counted = count_stock(&shop.pool, Json(("tea".to_owned(), 1, 5))).await;
@@ -264,7 +264,7 @@ async fn erasing_a_message_leaves_the_events_of_messages_that_share_its_handlers
 #[tokio::test]
 async fn the_events_of_messages_are_found_whatever_the_lengths_and_characters_of_their_ids() {
     let shop = Shop::new().await;
-    let service = shop.keeping().on("paid", place).ignore("placed");
+    let service = shop.keeping().on("paid", place).on("placed", book);
     let publisher = Inbox::new(&shop.pool, "shop").topics_or(&["placed"], InMemory::new());
     let relay = idem::Outbox::new(&shop.pool).relay(publisher).keep_sent(DAY);
     shop.run(service.relay(relay), async || {
@@ -284,11 +284,166 @@ async fn the_events_of_messages_are_found_whatever_the_lengths_and_characters_of
 async fn an_ordering_key_with_over_a_thousand_messages_is_erased() {
     let shop = Shop::new().await;
     let ids = (0..1100).map(|number| format!("7/{number}"));
-    shop.run(shop.service().ignore("viewed"), async || {
+    shop.run(shop.service().on("viewed", book), async || {
         shop.finish("viewed", ids, "Elm St").await;
     })
     .await;
 
     let erased = shop.json("erase 7 --yes").await;
     assert_eq!(erased["erased"], json!({ "finished message": 1100 }));
+}
+
+#[tokio::test]
+async fn both_tools_find_an_ordering_key_that_has_a_bar_or_a_backslash() {
+    let shop = Shop::new().await;
+    let ids = ["auth0|5f7c/paid", r"CORP\ann/paid", "auth0|6a8d/paid"];
+    shop.run(shop.keeping().on("paid", print_label), async || {
+        for (number, id) in ids.into_iter().enumerate() {
+            shop.finish("paid", [id], &format!("label-{number}")).await;
+        }
+    })
+    .await;
+
+    for key in ["auth0|5f7c", r"CORP\ann"] {
+        let trace = shop.json(&format!("trace {key}")).await;
+        assert_eq!(trace["finished"][0]["id"], format!("{key}/paid"), "{trace}");
+        let erased = shop.json(&format!("erase {key} --yes")).await;
+        assert_eq!(erased["erased"], json!({ "effect": 1, "finished message": 1 }));
+        has(&shop.idem(&format!("history {key}")).await.done(), &["erased"]);
+    }
+
+    let console = shop.console().await;
+    let timeline = console.get("/message?id=auth0%7C6a8d").await;
+    let question = console.get(&timeline.has(200, &["label-2"]).link("Erase data…")).await;
+    console.post("/message/erase", &question.form()).await.has(303, &[]);
+    assert_eq!(shop.count(PAYLOADS).await, 0);
+}
+
+/// The customer `ann` has the order `8`, and another customer's ordering key is `8`.
+async fn shop_with_two_eights() -> Shop {
+    let shop = Shop::new().await;
+    shop.run(shop.keeping().on("paid", print_label), async || {
+        shop.finish("paid", ["ann/paid"], "8").await;
+        shop.finish("paid", ["8/paid"], "31").await;
+        shop.finish("paid", ["8/again"], "32").await;
+    })
+    .await;
+    shop
+}
+
+#[tokio::test]
+async fn a_key_that_matches_several_ordering_keys_is_only_erased_for_those_that_are_picked() {
+    const ORDER: &str = "idem_effects WHERE result IS NOT NULL AND message_id = '8'";
+    for (flags, messages, orders_left) in [
+        ("--ordering-key ann", 1, 0),
+        ("--ordering-key 8", 2, 1),
+        ("--all-matches", 3, 0),
+    ] {
+        let shop = shop_with_two_eights().await;
+        let ways = [
+            "a handler's key of 1 message with the ordering key `ann`",
+            "the ordering key of 2 messages",
+            "--ordering-key",
+        ];
+        shop.idem("erase 8 --yes").await.fails(1, &ways);
+        shop.idem("erase 8 --ordering-key bob --yes").await.fails(1, &ways);
+        assert_eq!(shop.count(PAYLOADS).await, 3);
+
+        let erased = shop.json(&format!("erase 8 {flags} --yes")).await;
+        assert_eq!(
+            erased["erased"],
+            json!({ "effect": messages, "finished message": messages })
+        );
+        assert_eq!(shop.count(ORDER).await, orders_left);
+    }
+}
+
+#[tokio::test]
+async fn a_claim_whose_message_has_expired_is_not_taken_for_an_equal_ordering_key() {
+    let shop = shop_with_two_eights().await;
+    shop.execute("DELETE FROM idem_finished WHERE message_id IN ('ann/paid', '8')")
+        .await;
+    shop.idem("erase 8 --yes")
+        .await
+        .fails(1, &["whose message is not kept"]);
+    let erased = shop.json("erase 8 --no-ordering-key --yes").await;
+    assert_eq!(erased["erased"], json!({ "effect": 1 }));
+}
+
+#[tokio::test]
+async fn the_console_asks_whose_data_to_erase_if_a_key_matches_several_ordering_keys() {
+    let shop = shop_with_two_eights().await;
+    let console = shop.console().await;
+    console.post("/message/erase", "id=8").await.has(409, &[]);
+    let choice = console.get("/message/erase?id=8").await;
+    choice.has(
+        200,
+        &[
+            "name=\"ordering_key\" value=\"ann\"",
+            "name=\"ordering_key\" value=\"8\"",
+        ],
+    );
+
+    let question = console.get("/message/erase?id=8&ordering_key=ann").await;
+    let form = question.has(200, &["1 effect, 1 finished message"]).form();
+    console.post("/message/erase", &form).await.has(303, &[]);
+    assert_eq!(shop.count(PAYLOADS).await, 2);
+}
+
+#[tokio::test]
+async fn an_ignored_message_is_kept_without_its_payload_and_headers() {
+    let shop = Shop::new().await;
+    shop.run(shop.service().ignore("updated"), async || {
+        shop.finish("updated", ["m-1"], "Elm St").await;
+    })
+    .await;
+    assert_eq!(shop.count("idem_finished").await, 1);
+    let with_data = "idem_finished WHERE length(payload) > 0 OR length(headers) > 0";
+    assert_eq!(shop.count(with_data).await, 0);
+
+    // A later version has a route for it.
+    shop.run(shop.service().on("updated", book), async || {
+        shop.finish("updated", ["m-1"], "Elm St").await;
+    })
+    .await;
+    assert_eq!(shop.count(with_data).await, 1);
+}
+
+#[idempotent(key = "id", consumer = "planner", retain = "forever")]
+async fn plan_jobs(
+    tx: &mut Tx<Db>,
+    MessageId(id): MessageId,
+    Json(address): Json<String>,
+    inbox: Inbox<Db>,
+) -> anyhow::Result<()> {
+    inbox.send(tx, "job-now", Event::new("job", &address)).await?;
+    inbox
+        .send(tx, "job-later", Event::new("job", &address).delay(DAY))
+        .await?;
+    note(tx, format!("plan {id}")).await
+}
+
+#[tokio::test]
+async fn erasing_a_message_clears_its_finished_jobs_and_names_what_is_left() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("paid", plan_jobs).on("job", place).on("placed", book);
+    shop.run(service, async || {
+        shop.send("paid", ["m-1"], "Elm St").await;
+        until("the job's event", async || shop.count(PAYLOADS).await == 3).await;
+        until("an empty outbox", async || shop.count("outbox").await == 0).await;
+        until("only the later job", async || shop.count("idem_inbox").await == 1).await;
+    })
+    .await;
+    let event = shop.json("trace warehouse").await["finished"][0]["id"].clone();
+    let event = event.as_str().unwrap();
+
+    let question = shop.console().await.get("/message/erase?id=m-1").await;
+    question.has(200, &[event, "job-later"]);
+    has(&shop.idem("erase m-1 --dry-run").await.done(), &[event, "job-later"]);
+    let erased = shop.json("erase m-1 --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 2 }));
+    assert_eq!(erased["left"], json!([event, "job-later"]));
+
+    shop.idem(&format!("erase {event} --yes")).await.done();
+    assert_eq!(shop.count(PAYLOADS).await, 0);
 }

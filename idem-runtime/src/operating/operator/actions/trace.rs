@@ -6,7 +6,7 @@ use crate::backend::Backend;
 use crate::backend::inbox::names;
 use crate::backend::letters::{has_header, has_id};
 use crate::backend::statement::Values;
-use crate::backend::syntax::one_of;
+use crate::backend::syntax::{any_of, one_of};
 use crate::backend::tables::{INBOX_TABLE, LETTERS, SideTable};
 use crate::error::Error;
 use crate::error::step::Step;
@@ -25,6 +25,7 @@ use crate::features::inbox::row::lane;
 use crate::operating::operator::Operator;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::entry::{Claim, State};
+use crate::operating::operator::forms::{self, stored_forms};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::decode::EVENT_KEY;
@@ -131,18 +132,16 @@ impl<DB: Backend> Actions<DB> {
     ///
     /// If the database fails. A missing table is no error, unless it is that of the claims.
     pub async fn trace(&self, text: &str) -> Result<Trace, Error> {
-        // A key is stored with `\` and `|` escaped, and a business key after a `|`.
-        let plain = [text.to_owned(), text.replace('\\', "\\\\").replace('|', "\\|")];
-        let spellings: BTreeSet<String> = plain.into_iter().flat_map(|key| [format!("|{key}"), key]).collect();
-        let spellings = Vec::from_iter(spellings);
+        let spellings = stored_forms(text);
+        let ordering_keys = forms::spellings(text);
 
         // Find the messages first, because they say which keys their handlers have used.
         let mut trace = Trace::default();
-        self.trace_finished(text, &spellings, &mut trace).await?;
-        trace.waiting = self.waiting_with(text).await?;
+        self.trace_finished(&ordering_keys, &spellings, &mut trace).await?;
+        trace.waiting = self.waiting_with(text, &ordering_keys).await?;
         let has_letters = self.exists(&LETTERS).await?;
         if has_letters {
-            let ordered = LetterFilter::all().ids(self.newest_with_key(&LETTERS, text).await?);
+            let ordered = LetterFilter::all().ids(self.newest_with_key(&LETTERS, &ordering_keys).await?);
             trace.letters = DeadLetters::new(&self.pool).list(&ordered, MOST).await?;
         }
         let keys = Keys::new(&spellings, &trace);
@@ -180,9 +179,14 @@ impl<DB: Backend> Actions<DB> {
         autonomous::exists(&mut ConnectionGuard::acquire(&self.pool).await?, table).await
     }
 
-    async fn trace_finished(&self, text: &str, spellings: &[String], trace: &mut Trace) -> Result<(), Error> {
+    async fn trace_finished(
+        &self,
+        ordering_keys: &[String],
+        spellings: &[String],
+        trace: &mut Trace,
+    ) -> Result<(), Error> {
         let table = FinishedMessages::new(&self.pool);
-        let Some(mut digests) = table.find(text.as_bytes(), spellings, MOST as usize + 1).await? else {
+        let Some(mut digests) = table.find(ordering_keys, spellings, MOST as usize + 1).await? else {
             trace
                 .gaps
                 .push("A finished message is only kept by a service with `keep_finished`.");
@@ -196,8 +200,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(())
     }
 
-    /// Returns the rows of the inbox with this id or ordering key.
-    async fn waiting_with(&self, text: &str) -> Result<Vec<inbox::Entry>, Error> {
+    /// Returns the rows of the inbox with this id, or with one of these ordering keys.
+    async fn waiting_with(&self, id: &str, ordering_keys: &[String]) -> Result<Vec<inbox::Entry>, Error> {
         if !self.exists(&INBOX_TABLE).await? {
             return Ok(Vec::new());
         }
@@ -206,8 +210,9 @@ impl<DB: Backend> Actions<DB> {
             let mut lanes = Vec::new();
             for queue in names::<DB>(conn, "queue", "1 = 1").await? {
                 let of_queue = format!("queue = {}", DB::SYNTAX.literal(&queue));
-                let handlers = names::<DB>(conn, "handler", &of_queue).await?;
-                lanes.extend(handlers.iter().map(|handler| lane(&queue, handler, text.as_bytes())));
+                for handler in names::<DB>(conn, "handler", &of_queue).await? {
+                    lanes.extend(ordering_keys.iter().map(|key| lane(&queue, &handler, key.as_bytes())));
+                }
             }
             Ok(lanes)
         });
@@ -215,10 +220,10 @@ impl<DB: Backend> Actions<DB> {
         drop(guard);
 
         // A delayed message is in no lane until it is due.
-        let delayed = self.newest_with_key(&INBOX_TABLE, text).await?;
+        let delayed = self.newest_with_key(&INBOX_TABLE, ordering_keys).await?;
         let all = inbox::Filter::all;
         let mut waiting = Vec::new();
-        for filter in [all().id(text), all().lanes(lanes), all().positions(delayed)] {
+        for filter in [all().id(id), all().lanes(lanes), all().positions(delayed)] {
             waiting.extend(filter.list(&self.pool, MOST as usize).await?);
         }
         waiting.sort_by_key(|entry| entry.position);
@@ -227,11 +232,13 @@ impl<DB: Backend> Actions<DB> {
         Ok(waiting)
     }
 
-    /// Returns the ids of the rows whose header has this ordering key. No index has it, so only the newest rows are searched.
-    async fn newest_with_key(&self, table: &SideTable, key: &str) -> Result<Vec<i64>, Error> {
+    /// Returns the ids of the rows whose header has one of these ordering keys. No index has it, so only the newest rows are searched.
+    async fn newest_with_key(&self, table: &SideTable, keys: &[String]) -> Result<Vec<i64>, Error> {
         let mut values = Values::default();
-        let has_key = has_header(DB::SYNTAX, EVENT_KEY, &values.text(key));
-        self.newest(table, table.name, "id", &has_key, &values).await
+        let has_key = |key: &String| has_header(DB::SYNTAX, EVENT_KEY, &values.text(&**key));
+        let conditions: Vec<String> = keys.iter().map(has_key).collect();
+        self.newest(table, table.name, "id", &any_of(&conditions), &values)
+            .await
     }
 
     async fn claims_with(&self, keys: &Keys) -> sqlx::Result<Vec<Claim>> {

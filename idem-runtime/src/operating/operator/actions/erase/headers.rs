@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use crate::backend::syntax::{Syntax, any_of, one_of};
+use crate::operating::operator::actions::erase::bound;
 
-/// Builds the condition for a dead letter or a finished message, whose names and values each follow their length.
+/// Builds the condition for a dead letter, or a waiting or finished message, whose names and values each follow their length.
 pub(super) fn has_header_among(sql: &Syntax, name: &str, values: impl IntoIterator<Item: AsRef<str>>) -> String {
     let encode = |text: &str| format!("{}:{text}", text.len());
     let values = values.into_iter().map(|value| encode(value.as_ref()));
@@ -25,8 +26,10 @@ fn is_followed_by(sql: &Syntax, bytes: &str, start: &str, values: impl Iterator<
     let mut by_length: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     for value in values {
         let part = format!("{start}{value}");
-        let constant = (sql.bytes)(part.as_bytes());
-        by_length.entry(part.len()).or_default().push(constant);
+        by_length
+            .entry(part.len())
+            .or_default()
+            .push(bound::bytes(part.as_bytes()));
     }
 
     let position = (sql.headers.position)(bytes, &(sql.bytes)(start.as_bytes()));

@@ -1,76 +1,90 @@
-//! Finds the finished messages of an erasure, which say under which other keys their data is stored.
+//! Follows the kept messages of an erasure to the other keys of their data, and to the events and jobs that they have caused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::letters::{ID_HEADER, has_header};
+use crate::backend::letters::ID_HEADER;
 use crate::backend::syntax::{Syntax, one_of};
 use crate::error::Error;
-use crate::event::headers::{CAUSATION_ID, EVENT_KEY, MESSAGE_ID, from_key};
-use crate::features::dead_letters::queries::{consumers_in, select};
+use crate::event::headers::{CAUSATION_ID, MESSAGE_ID, from_key};
+use crate::features::dead_letters::queries::consumers_in;
 use crate::features::finished::call::CallOutcome;
 use crate::features::finished::entry::{Finished, FinishedCall};
-use crate::features::finished::row::hash_of_key;
 use crate::features::finished::table::FinishedMessages;
 use crate::message::tombstone::PINNED;
+use crate::operating::operator::actions::erase::bound::{among, select};
 use crate::operating::operator::actions::erase::headers::has_header_among;
+use crate::operating::operator::forms::spellings;
 use crate::protocol::letter::progress::decode_headers;
 use crate::util::decode;
+
+/// The most messages or causes in one statement, which takes a limited number of parameters.
+pub(super) const BATCH: usize = 1000;
 
 /// The kept messages that an erasure concerns.
 #[derive(Default)]
 pub(super) struct KeptMessages {
-    /// The messages that have one of the keys as their id, their ordering key or a handler's key, and the events that those have
-    /// [caused](Self::causes).
+    /// The messages that the typed keys match, and the events and jobs that those have caused.
     messages: Vec<Finished>,
-    /// The keys that may be ordering keys, which is all of them unless they are one handler's.
-    ordering_keys: Vec<String>,
-    /// The causation ids of the events of the messages that have one of the keys.
-    causes: BTreeSet<String>,
+    /// The causation ids of those events and jobs.
+    pub(super) causes: Vec<String>,
 }
 
-/// Builds the SQL condition that the message with this key has caused a kept message.
-pub(super) fn is_caused_by(sql: &Syntax, key: &str) -> String {
-    has_header(sql, CAUSATION_ID, &sql.literal(&from_key(key)))
+/// Builds the SQL condition that a message has one of these causation ids.
+pub(super) fn is_caused_by(sql: &Syntax, causes: &[String]) -> String {
+    has_header_among(sql, CAUSATION_ID, causes.iter().map(|cause| from_key(cause)))
 }
 
 impl KeptMessages {
-    /// Finds the messages. `stored` has the keys in each form in which a handler may have stored them.
-    pub(super) async fn find<DB: Backend>(
-        pool: &Pool<DB>,
-        keys: &[&str],
-        stored: &[String],
-        consumer: Option<&str>,
-    ) -> Result<Self, Error> {
-        const DIGESTS: &str = "SELECT digest FROM idem_finished WHERE";
-        let sql = DB::SYNTAX;
-        let ids = one_of("message_id", stored.iter().map(|key| sql.literal(key)));
-        let hashes = one_of("key_hash", keys.iter().map(|key| hash_of_key(key.as_bytes())));
-        let query = match consumer {
-            Some(handler) => format!("{DIGESTS} {ids} AND handler = {}", sql.literal(handler)),
-            None => format!("{DIGESTS} {ids} UNION {DIGESTS} {hashes}"),
-        };
-        let digests = select(pool, &query, |row| row.text(0)).await?;
-        let mut kept = Self {
-            messages: FinishedMessages::new(pool).read(&digests, 0).await?,
-            ..Self::default()
-        };
-        if consumer.is_none() {
-            kept.ordering_keys = keys.iter().map(|key| (*key).to_owned()).collect();
+    /// For a database without kept messages, in which only the typed ids are known as causes.
+    pub(super) fn none(ids: Vec<String>) -> Self {
+        Self {
+            messages: Vec::new(),
+            causes: ids,
         }
-        kept.causes = kept.ids().map(str::to_owned).collect();
-        kept.causes.extend(kept.keys_as_causes(pool).await?);
+    }
 
-        // No index has the causation id, so this reads the whole table. The events of those events may concern anybody.
-        let is_caused = has_header_among(sql, CAUSATION_ID, kept.causes(keys).into_iter().map(from_key));
-        let query = format!("{DIGESTS} is_whole = 1 AND {is_caused}");
-        let mut caused = select(pool, &query, |row| row.text(0)).await?;
-        caused.retain(|digest| !digests.contains(digest));
-        kept.messages
-            .extend(FinishedMessages::new(pool).read(&caused, 0).await?);
+    /// Adds the events and jobs that these messages, or those with these ids, have caused.
+    pub(super) async fn with_consequences<DB: Backend>(
+        pool: &Pool<DB>,
+        messages: Vec<Finished>,
+        ids: Vec<String>,
+    ) -> Result<Self, Error> {
+        let mut kept = Self {
+            messages,
+            causes: Vec::new(),
+        };
+        let mut causes = BTreeSet::from_iter(ids);
+        causes.extend(kept.ids().map(str::to_owned));
+        causes.extend(kept.keys_as_causes(pool).await?);
+        kept.causes.extend(causes);
+
+        // No index has the causation id, so this reads the whole table. What those events cause in turn may concern anybody.
+        let mut caused = BTreeSet::new();
+        for causes in kept.causes.chunks(BATCH) {
+            let is_caused = is_caused_by(DB::SYNTAX, causes);
+            let query = format!("SELECT digest FROM idem_finished WHERE is_whole = 1 AND {is_caused}");
+            caused.extend(select(pool, &query, |row| row.text(0)).await?);
+        }
+        for digest in kept.digests() {
+            caused.remove(digest);
+        }
+        let caused = FinishedMessages::new(pool).read(&Vec::from_iter(caused), 0).await?;
+        kept.messages.extend(caused);
         Ok(kept)
+    }
+
+    /// Splits off the next [`BATCH`] of messages and of causes, or returns `None` if there are no more.
+    pub(super) fn next_batch(&mut self) -> Option<Self> {
+        if self.messages.is_empty() && self.causes.is_empty() {
+            return None;
+        }
+        Some(Self {
+            messages: self.messages.split_off(self.messages.len().saturating_sub(BATCH)),
+            causes: self.causes.split_off(self.causes.len().saturating_sub(BATCH)),
+        })
     }
 
     /// Returns the handlers' keys for the messages that have no header `message-id`, because their events name that key as their
@@ -91,19 +105,18 @@ impl KeptMessages {
         let messages = messages.filter(|message| without_id.contains(&message.digest));
         let calls = messages.flat_map(own_calls);
         let mut keys: BTreeSet<String> = calls.flat_map(|call| call.keys.clone()).collect();
-        if keys.is_empty() {
-            return Ok(keys);
-        }
-
-        let has_key = one_of("message_id", keys.iter().map(|key| sql.literal(key)));
-        let query = format!(
-            "SELECT message_id FROM idem_finished WHERE {has_key} AND NOT ({digests}) AND outcome <> '{}'",
-            CallOutcome::Skipped.name()
-        );
-        let mut shared = select(pool, &query, |row| row.text(0)).await?;
-        shared.extend(self.claimed_by_others(pool, &has_key).await?);
-        for key in shared {
-            keys.remove(&key);
+        let all: Vec<String> = keys.iter().cloned().collect();
+        for some in all.chunks(BATCH) {
+            let has_key = among("message_id", some);
+            let query = format!(
+                "SELECT message_id FROM idem_finished WHERE {has_key} AND NOT ({digests}) AND outcome <> '{}'",
+                CallOutcome::Skipped.name()
+            );
+            let mut shared = select(pool, &query, |row| row.text(0)).await?;
+            shared.extend(self.claimed_by_others(pool, &has_key).await?);
+            for key in shared {
+                keys.remove(&key);
+            }
         }
         Ok(keys)
     }
@@ -139,14 +152,6 @@ impl KeptMessages {
         self.messages.iter().flat_map(|message| &message.calls)
     }
 
-    /// Returns the causation ids of the messages' events: the keys, and those of the messages that have them.
-    pub(super) fn causes<'a>(&'a self, keys: &[&'a str]) -> BTreeSet<&'a str> {
-        keys.iter()
-            .copied()
-            .chain(self.causes.iter().map(String::as_str))
-            .collect()
-    }
-
     pub(super) fn digests(&self) -> impl Iterator<Item = &String> {
         self.messages.iter().map(|message| &message.digest)
     }
@@ -165,12 +170,6 @@ impl KeptMessages {
         keys
     }
 
-    /// Builds SQL conditions for the dead letters and the rows of the inbox that have one of the ordering keys.
-    pub(super) fn with_ordering_key(&self, sql: &Syntax) -> impl Iterator<Item = String> {
-        let keys = self.ordering_keys.iter();
-        keys.map(|key| has_header(sql, EVENT_KEY, &sql.literal(key)))
-    }
-
     /// Builds the SQL condition for the messages' dead letters. It goes by their ids, because other messages may share a
     /// handler's key, as the versions of an aggregate do.
     pub(super) fn letters(&self, sql: &Syntax) -> String {
@@ -180,8 +179,7 @@ impl KeptMessages {
 
     /// Builds the same condition for their last errors.
     pub(super) fn errors(&self, sql: &Syntax) -> String {
-        let has_id = one_of("received_id", self.ids().map(|id| sql.literal(id)));
-        format!("{} AND {has_id}", self.has_handler(sql))
+        format!("{} AND {}", self.has_handler(sql), among("received_id", self.ids()))
     }
 
     fn has_handler(&self, sql: &Syntax) -> String {
@@ -192,6 +190,9 @@ impl KeptMessages {
 
 /// Returns the calls whose keys have the message's own data. The key of a duplicate may have another message's.
 fn own_calls(message: &Finished) -> impl Iterator<Item = &FinishedCall> {
-    let is_own = |call: &&FinishedCall| call.outcome != CallOutcome::Skipped || call.keys == [message.id.as_str()];
+    let ids = spellings(&message.id);
+    let is_own = move |call: &&FinishedCall| {
+        call.outcome != CallOutcome::Skipped || matches!(&call.keys[..], [key] if ids.contains(key))
+    };
     message.calls.iter().filter(is_own)
 }

@@ -1,35 +1,45 @@
 //! Lists every place that holds a message's data, and every sign that the message is unfinished. A new table that
 //! stores users' data has to be added here.
 
+use std::collections::BTreeSet;
+
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::ledger::{UNDONE, UNSETTLED};
-use crate::backend::letters::has_id;
+use crate::backend::letters::ID_HEADER;
 use crate::backend::query::{QueryResult, Row};
 use crate::backend::syntax::{Syntax, any_of, one_of};
 use crate::error::Error;
-use crate::event::headers::{CAUSATION_ID, from_key};
+use crate::event::headers::{CAUSATION_ID, EVENT_KEY, from_key};
 use crate::event::id::EventId;
-use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, select};
+use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in};
 use crate::features::effects::table::Ledger;
-use crate::features::finished::row::hash_of_key;
-use crate::operating::operator::actions::Actions;
-use crate::operating::operator::actions::erase::headers::has_json_header_among;
+use crate::operating::operator::actions::erase::bound::{self, among, select};
+use crate::operating::operator::actions::erase::headers::{has_header_among, has_json_header_among};
 use crate::operating::operator::actions::erase::kept::{KeptMessages, is_caused_by};
+use crate::operating::operator::actions::erase::matches::{Meaning, forms_with_data, hashes};
+use crate::operating::operator::forms::spellings;
 use crate::protocol::autonomous;
+
+/// An event's id as a text, on every database.
+pub(super) const EVENT_ID: &str = "CAST(id AS char(36))";
 
 /// Replaces the error text of an erased effect. A delivery that still needs the effect's result fails with this reason.
 const ERASED: &str = "was erased";
 
-/// The statements of one erasure, for the tables that exist.
+/// The statements of one erasure, for the tables that exist. Their texts have [placeholders](bound).
 #[derive(Debug, Default)]
 pub(super) struct Search {
     pub(super) places: Vec<Place>,
     pub(super) unfinished: Vec<BlockerQuery>,
-    /// The statement that locks the messages' effects, so that no delivery restarts them between the check and the
+    /// The statements that lock the messages' effects, so that no delivery restarts them between the check and the
     /// erasure.
-    pub(super) lock: Option<String>,
+    pub(super) locks: Vec<String>,
+    /// The ids of the kept messages that are erased.
+    pub(super) ids: BTreeSet<String>,
+    /// The causation ids whose events and jobs are erased.
+    pub(super) causes: BTreeSet<String>,
 }
 
 /// The rows of one table that hold data to erase.
@@ -57,22 +67,19 @@ impl Place {
 
     fn has_key<DB: Backend>(&self, key: &str) -> String {
         let sql = DB::SYNTAX;
-        let stored = stored_forms(key);
-        let is_stored = one_of("message_id", stored.iter().map(|form| sql.literal(form)));
+        let ids = spellings(key);
+        let stored = forms_with_data(key);
+        let is_stored = among("message_id", &stored);
         match self.table {
-            "idem_outbox_sent" => events(sql, &[key], [key]),
+            "idem_outbox_sent" => events(sql, &ids, &ids, &ids),
             "idem_finished" => format!(
-                "key_hash = {} OR {} OR digest IN (SELECT digest FROM idem_finished WHERE {is_stored})",
-                hash_of_key(key.as_bytes()),
-                is_caused_by(sql, key)
+                "{} OR {} OR digest IN (SELECT digest FROM idem_finished WHERE {is_stored})",
+                one_of("key_hash", hashes(key)),
+                is_caused_by(sql, &ids)
             ),
-            "idem_history" => Actions::<DB>::has_key(&stored),
-            "idem_dead_letters" => format!(
-                "{} OR {}",
-                Actions::<DB>::has_key(&stored),
-                has_id(sql, &sql.literal(key))
-            ),
-            "idem_errors" => format!("{is_stored} OR received_id = {}", sql.literal(key)),
+            "idem_history" => has_key(&stored),
+            "idem_dead_letters" => format!("{} OR {}", has_key(&stored), has_id(sql, &ids)),
+            "idem_errors" => format!("{is_stored} OR {}", among("received_id", &ids)),
             _ => is_stored,
         }
     }
@@ -99,12 +106,15 @@ impl BlockerQuery {
     }
 }
 
-/// The messages whose data is to be erased.
+/// The messages whose data is to be erased, or one batch of them.
 struct ErasureTarget<'a, DB: Backend> {
     pool: &'a Pool<DB>,
-    keys: &'a [&'a str],
-    /// All keys in each of their [`stored_forms`].
+    /// The typed keys that are taken as ids, in each of their spellings.
+    ids: Vec<String>,
+    /// The same keys, in each form in which a handler may have stored them.
     stored: Vec<String>,
+    /// The typed keys that are taken as ordering keys, in each of their spellings.
+    ordering_keys: Vec<String>,
     consumer: Option<&'a str>,
     kept: KeptMessages,
 }
@@ -125,11 +135,14 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             Some(consumer) => vec![consumer.to_owned()],
             None => consumers_in(self.pool, table).await?,
         };
-        let mut rows = among::<DB>("message_id", &self.stored);
+        let mut rows = among("message_id", &self.stored);
         // The consumers are only listed so that the index can be used. If the list may be truncated, leave it out,
         // because the erasure would otherwise miss rows.
         if consumers.len() < MOST_CONSUMERS {
-            rows = format!("{} AND {rows}", among::<DB>("consumer", &consumers));
+            rows = format!(
+                "{} AND {rows}",
+                one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.literal(name)))
+            );
         }
         Ok(Some(rows))
     }
@@ -137,7 +150,7 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
     /// Like [`rows_in`](Self::rows_in), but with the rows under each handler's own keys for the kept messages.
     async fn all_rows_in(&self, table: &str) -> Result<Option<String>, Error> {
         let rows = self.rows_in(table).await?;
-        Ok(rows.map(|rows| self.or_handlers_keys(rows, |keys| among::<DB>("message_id", keys))))
+        Ok(rows.map(|rows| self.or_handlers_keys(rows, |keys| among("message_id", keys))))
     }
 
     /// Widens an SQL condition to the rows under each handler's own keys for the kept messages.
@@ -155,6 +168,13 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
         format!("({})", conditions.join(" OR "))
     }
 
+    /// Builds the SQL condition for the dead letters and the rows of the inbox that have one of the ordering keys. An erasure of
+    /// one handler's keys has none.
+    fn has_ordering_key(&self) -> String {
+        let keys = self.ordering_keys.iter().filter(|_| self.consumer.is_none());
+        has_header_among(DB::SYNTAX, EVENT_KEY, keys)
+    }
+
     /// Restricts an SQL condition to the erasure's consumer, if it has one. It also adds `id > 0`, because MySQL with
     /// `sql_safe_updates` requires a condition on a key column.
     fn restrict_to_consumer(&self, condition: &str) -> String {
@@ -165,59 +185,75 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
     }
 }
 
-fn among<DB: Backend>(column: &str, texts: &[String]) -> String {
-    one_of(column, texts.iter().map(|text| DB::SYNTAX.literal(text)))
+/// Builds the SQL condition that a dead letter or a history record has one of these keys or business keys.
+fn has_key(keys: &[String]) -> String {
+    format!("({} OR {})", among("message_id", keys), among("business_key", keys))
 }
 
-/// Builds the SQL condition for the events that have one of the keys as their key or their id, or that have one of these
-/// causation ids.
-fn events<'a>(sql: &Syntax, keys: &[&str], causes: impl IntoIterator<Item = &'a str>) -> String {
-    let ids = keys.iter().filter_map(|key| key.parse::<EventId>().ok());
+/// Builds the SQL condition that a dead letter has no key, and that its message has one of these ids.
+fn has_id(sql: &Syntax, ids: &[String]) -> String {
+    format!("message_id IS NULL AND {}", has_header_among(sql, ID_HEADER, ids))
+}
+
+/// Builds the SQL condition for the events that have one of these ids, keys or causation ids.
+fn events(sql: &Syntax, ids: &[String], keys: &[String], causes: &[String]) -> String {
+    let ids = ids.iter().filter_map(|id| id.parse::<EventId>().ok());
     let conditions = [
-        one_of("id", ids.map(|id| format!("'{id}'"))),
-        one_of("aggregateid", keys.iter().map(|key| sql.literal(key))),
-        has_json_header_among(sql, CAUSATION_ID, causes.into_iter().map(from_key)),
+        one_of("id", ids.map(|id| bound::key(&id.to_string()) + sql.as_uuid)),
+        among("aggregateid", keys),
+        has_json_header_among(sql, CAUSATION_ID, causes.iter().map(|cause| from_key(cause))),
     ];
     format!("{} AND position > 0", any_of(&conditions))
 }
 
-/// The three forms in which a key may be stored: plain, as a business key (`|key`), and as an HTTP request's reservation (`key|`),
-/// which may hold the response to a declined call.
-fn stored_forms(key: &str) -> [String; 3] {
-    [key.to_owned(), format!("|{key}"), format!("{key}|")]
-}
-
 impl Search {
-    /// Builds the statements that erase the messages with these keys from every table that exists, and the queries that
-    /// find their unfinished work. It changes nothing yet.
+    /// Builds the statements that erase these messages from every table that exists, and the queries that find their unfinished
+    /// work. It changes nothing yet.
     pub(super) async fn new<DB: Backend>(
         pool: &Pool<DB>,
-        keys: &[&str],
+        meaning: Meaning,
         consumer: Option<&str>,
     ) -> Result<Self, Error> {
-        let stored = keys.iter().flat_map(|key| stored_forms(key));
         let mut wanted = ErasureTarget {
             pool,
-            keys,
-            stored: stored.collect(),
+            ids: meaning.ids.iter().flat_map(|key| spellings(key)).collect(),
+            stored: meaning.ids.iter().flat_map(|key| forms_with_data(key)).collect(),
+            ordering_keys: meaning.ordering_keys.iter().flat_map(|key| spellings(key)).collect(),
             consumer,
             kept: KeptMessages::default(),
         };
-        if wanted.exists("idem_finished").await? {
-            wanted.kept = KeptMessages::find(pool, keys, &wanted.stored, consumer).await?;
-        }
+        let mut kept = if wanted.exists("idem_finished").await? {
+            KeptMessages::with_consequences(pool, meaning.messages, wanted.ids.clone()).await?
+        } else {
+            KeptMessages::none(wanted.ids.clone())
+        };
+        let ids = kept.ids().map(str::to_owned).collect();
+        let causes = kept.causes.iter().cloned().collect();
 
+        // Only the first batch has the typed keys.
+        wanted.kept = kept.next_batch().unwrap_or_default();
+        let mut search = Self::of_batch(&wanted).await?;
+        wanted.ids.clear();
+        wanted.stored.clear();
+        wanted.ordering_keys.clear();
+        while let Some(batch) = kept.next_batch() {
+            wanted.kept = batch;
+            search.append(Self::of_batch(&wanted).await?);
+        }
+        Ok(Self { ids, causes, ..search })
+    }
+
+    async fn of_batch<DB: Backend>(wanted: &ErasureTarget<'_, DB>) -> Result<Self, Error> {
         let mut search = Self::default();
-        search.claims(&wanted).await?;
-        search.letters(&wanted).await?;
-        search.effects(&wanted).await?;
-        search.events(&wanted).await?;
-        search.inbox(&wanted).await?;
-        search.finished(&wanted);
+        search.claims(wanted).await?;
+        search.letters(wanted).await?;
+        search.effects(wanted).await?;
+        search.events(wanted).await?;
+        search.inbox(wanted).await?;
+        search.finished(wanted);
 
         // Keep the records of operators' changes, but clear the payloads in them.
         if wanted.exists("idem_history").await? {
-            let has_key = Actions::<DB>::has_key;
             let records = wanted.restrict_to_consumer(&wanted.or_handlers_keys(has_key(&wanted.stored), has_key));
             let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
             search.add(
@@ -228,6 +264,28 @@ impl Search {
             );
         }
         Ok(search)
+    }
+
+    /// Adds a later batch. Its places leave out the rows of the first, which would otherwise be counted twice.
+    fn append(&mut self, batch: Self) {
+        for mut place in batch.places {
+            if let Some(first) = self.places.iter().find(|first| first.kind == place.kind) {
+                place.condition = format!(
+                    "{} AND CASE WHEN {} THEN 1 ELSE 0 END = 0",
+                    place.condition, first.condition
+                );
+            }
+            self.places.push(place);
+        }
+        self.unfinished.extend(batch.unfinished);
+        self.locks.extend(batch.locks);
+    }
+
+    /// Returns the queries for the ids of the sent events that are erased.
+    pub(super) fn sent_events(&self) -> Vec<String> {
+        let places = self.places.iter().filter(|place| place.table == "idem_outbox_sent");
+        let select = |place: &Place| format!("SELECT {EVENT_ID} FROM {} WHERE {}", place.table, place.condition);
+        places.map(select).collect()
     }
 
     fn add(&mut self, kind: &'static str, table: &'static str, condition: String, assignments: Option<&str>) {
@@ -261,7 +319,7 @@ impl Search {
 
         // An error may be stored under the id that the message arrived with, instead of its key.
         if let Some(rows) = wanted.rows_in("idem_errors").await? {
-            let ids = one_of("received_id", wanted.keys.iter().map(|key| DB::SYNTAX.literal(key)));
+            let ids = among("received_id", &wanted.ids);
             let consumer = wanted
                 .consumer
                 .map(|name| format!(" AND consumer = {}", DB::SYNTAX.literal(name)));
@@ -288,15 +346,14 @@ impl Search {
             return Ok(());
         }
 
-        // Match a dead letter by the id that its message arrived with, or by its keys.
-        let ids = wanted
-            .keys
-            .iter()
-            .map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.literal(key)));
-        let mut conditions: Vec<String> = ids.collect();
-        conditions.push(Actions::<DB>::has_key(&wanted.stored));
-        conditions.push(wanted.kept.letters(DB::SYNTAX));
-        conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
+        // Match a dead letter by the id that its message arrived with, by its keys, or by its cause.
+        let conditions = [
+            has_id(DB::SYNTAX, &wanted.ids),
+            has_key(&wanted.stored),
+            wanted.kept.letters(DB::SYNTAX),
+            wanted.has_ordering_key(),
+            is_caused_by(DB::SYNTAX, &wanted.kept.causes),
+        ];
         let letters = wanted.restrict_to_consumer(&any_of(&conditions));
 
         // No index has the business key, so read the table once now. The erasure's own statements then only look at
@@ -330,7 +387,7 @@ impl Search {
         if let Some(rows) = wanted.all_rows_in("idem_effects").await? {
             // This is the SQL expression for an effect's status.
             let status = Ledger::new(wanted.pool).status().await?;
-            self.lock = Some(format!(
+            self.locks.push(format!(
                 "SELECT 1 FROM idem_effects WHERE {rows} {}",
                 DB::SYNTAX.for_update
             ));
@@ -362,9 +419,8 @@ impl Search {
 
     async fn inbox<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if wanted.exists("idem_inbox").await? {
-            let ids = wanted.keys.iter().copied().chain(wanted.kept.ids());
-            let mut conditions = vec![one_of("message_id", ids.map(|id| DB::SYNTAX.literal(id)))];
-            conditions.extend(wanted.kept.with_ordering_key(DB::SYNTAX));
+            let ids = wanted.ids.iter().map(String::as_str).chain(wanted.kept.ids());
+            let conditions = [among("message_id", ids), wanted.has_ordering_key()];
             self.unfinished.push(BlockerQuery {
                 select: format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", any_of(&conditions)),
                 name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
@@ -390,7 +446,7 @@ impl Search {
         // Touch `outbox` only if idem's table of sent events exists too. Without it, `outbox` may belong to another
         // program.
         if wanted.exists("idem_outbox_sent").await? {
-            let events = events(DB::SYNTAX, wanted.keys, wanted.kept.causes(wanted.keys));
+            let events = events(DB::SYNTAX, &wanted.ids, &wanted.ordering_keys, &wanted.kept.causes);
             self.unfinished.push(BlockerQuery {
                 select: format!("SELECT position FROM outbox WHERE {events} ORDER BY position"),
                 name: |row| Ok(format!("the unsent event at position {}", row.number(0)?)),
