@@ -31,6 +31,8 @@ struct StepJson<'t> {
     handler: Option<&'t str>,
     /// The message's id, or its handler's key.
     message: Option<&'t str>,
+    /// The release that has called the handler.
+    release: Option<&'t str>,
     text: String,
 }
 
@@ -64,11 +66,13 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, key: &str) -> Resu
         return Ok(Report::new("", &document)?.code(Code::No));
     }
 
-    let mut table = text::Table::new(&["time", "handler", "message", "what happened"].map(|name| (name, Align::Left)));
+    let mut table =
+        text::Table::new(&["time", "handler", "release", "message", "what happened"].map(|name| (name, Align::Left)));
     for step in &document.steps {
         table.row([
             step.at.as_deref().map_or_else(|| "now".to_owned(), text::time),
             text::shown(step.handler.unwrap_or_default()),
+            text::shown(step.release.unwrap_or_default()),
             text::key(text::shown(step.message.unwrap_or_default())),
             text::shown(&step.text),
         ]);
@@ -96,8 +100,13 @@ impl<'t> From<Step<'t>> for StepJson<'t> {
             }
             Step::Waiting(entry) => ("waiting", entry.handler.as_deref(), Some(&entry.id)),
         };
+        let release = match step {
+            Step::Call(_, call) => call.release.as_deref(),
+            _ => None,
+        };
         Self {
             at: None,
+            release,
             kind,
             handler,
             message: message.map(String::as_str),

@@ -350,7 +350,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// kept without those.
     ///
     /// A message is written to [`idem_finished`](idem::sql::FINISHED_TABLE) before it is acknowledged, with each handler's outcome
-    /// and keys. While that fails, the message waits, and the service is unhealthy. A message of more than 3.8 MiB is kept without its
+    /// and keys, and with the release, which is the [`version`](Self::version) and a hash of the program's file.
+    /// While that fails, the message waits, and the service is unhealthy. A message of more than 3.8 MiB is kept without its
     /// content. The pruner removes each message after the time that was set when it was kept.
     pub fn keep_finished(mut self, time: Duration) -> Self {
         self.settings.keeps_finished = Some(time);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
-use idem::internal::{Caller, erased, placeholder_after, split_sender};
+use idem::internal::{Caller, RerunNote, erased, placeholder_after, split_sender};
 use idem::retention::Handler as Declared;
 
 use crate::brokers::INBOX;
@@ -74,6 +74,8 @@ impl Context {
         let own_inbox = self.own_inbox.clone();
         let caller = (!declared.is_batch).then(|| Caller {
             message_id: Arc::clone(&id),
+            keeps_for: self.keeper.as_ref().map(|keeper| keeper.time),
+            first_run_at: RerunNote::read(message.headers(), declared.consumer).map(|note| note.first_run_at()),
         });
         let content = Content {
             id,

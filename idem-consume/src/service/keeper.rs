@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::BoxFuture;
 use idem::Backend;
 use idem::failures::ID_HEADER;
-use idem::internal::{FinishedMessages, NewMessage, NewRow};
+use idem::internal::{FinishedMessages, NewMessage, NewRow, release_name};
 use sqlx::Pool;
 
 use crate::delivery::store::{Finished, Keep};
@@ -22,13 +22,15 @@ const ADDRESSES: [&str; 4] = [origin::LOOP, origin::HANDLER, origin::HANDED_OVER
 #[derive(Clone)]
 pub(super) struct Keeper {
     statement: SharedStatement<NewMessage, ()>,
+    /// For how long a message is kept.
+    pub(super) time: Duration,
     started: Instant,
     /// That moment as the time since 1970.
     started_at: Duration,
 }
 
 impl Keeper {
-    pub(super) fn new<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Self {
+    pub(super) fn new<DB: Backend>(pool: &Pool<DB>, time: Duration, version: Option<&str>) -> Self {
         let bounds = Bounds {
             most_requests: MOST_REQUESTS,
             most_bytes: NewRow::MAX_BYTES,
@@ -36,12 +38,15 @@ impl Keeper {
             lanes: |_| Vec::new(),
         };
         let table = Arc::new(FinishedMessages::new(pool));
+        let release: Arc<str> = release_name(version).into();
         let statement = SharedStatement::with_bounds(1, bounds, move |messages| {
             let table = Arc::clone(&table);
-            async move { table.keep(messages, time).await }
+            let release = Arc::clone(&release);
+            async move { table.keep(messages, time, &release).await }
         });
         Self {
             statement,
+            time,
             started: Instant::now(),
             started_at: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
         }

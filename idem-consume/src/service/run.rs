@@ -164,7 +164,9 @@ impl<DB: Backend> Service<DB> {
             routes: Arc::clone(&settings.routes),
             hooks: std::mem::take(&mut settings.hooks),
             own_inbox: settings.own_inbox.clone().map(|inbox| Arc::new(inbox) as _),
-            keeper: settings.keeps_finished.map(|time| Keeper::new(&settings.pool, time)),
+            keeper: settings
+                .keeps_finished
+                .map(|time| Keeper::new(&settings.pool, time, settings.version.as_deref())),
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
             expects_shared_ids: settings.waived.iter().any(|check| check == super::twins::CHECK),
         });

@@ -37,6 +37,12 @@ pub struct OperatorSql {
     pub(crate) now: &'static str,
     /// Formats a time in RFC 3339, in UTC.
     pub(crate) rfc3339: fn(&str) -> String,
+    /// Converts a time to milliseconds since 1970.
+    #[cfg_attr(
+        not(all(feature = "effects", feature = "outbox")),
+        allow(dead_code, reason = "only actions use it")
+    )]
+    pub(crate) milliseconds: fn(&str) -> String,
     /// The seconds since a time.
     pub(crate) age: fn(&str) -> String,
     /// The condition that `processed_at` is within the last `hour` or `day`.

@@ -61,7 +61,7 @@ pub use crate::operating::{
     operator::actions::jobs::entry::{Job, JobProgress, JobState},
     operator::actions::letters::{LetterAction, LetterPlan},
     operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind},
-    operator::actions::rerun::{LeftOut, Rerun, RerunPlan},
+    operator::actions::rerun::{LeftOut, Payload, Rerun, RerunPlan},
     operator::actions::search::{Mentions, Scope},
     operator::actions::settle::{Settlement, SettlementPlan},
     operator::actions::trace::Trace,

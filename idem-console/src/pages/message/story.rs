@@ -20,6 +20,8 @@ const NEWEST_EVENTS: i64 = 50_000;
 #[derive(Default)]
 pub(super) struct Story {
     pub(super) trace: Trace,
+    /// When it was read, in milliseconds since 1970 by the database's clock.
+    pub(super) as_of: i64,
     /// The event that has the message's id.
     pub(super) origin: Option<outbox::Entry>,
     /// The events that the message's handlers have published.
@@ -36,6 +38,7 @@ impl Story {
             return Err(Problem::no_claims(&shape.place));
         }
         let mut story = Self {
+            as_of: text::milliseconds(text::from_rfc3339(&app.claims.now().await?)),
             trace: app.actions(visit).trace(id).await?,
             ..Self::default()
         };

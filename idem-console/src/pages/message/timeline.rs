@@ -34,7 +34,7 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Html 
     for (at, step) in steps(trace) {
         let item = match step {
             Step::Sent(message) => sent(visit, message),
-            Step::Call(message, row) => call(visit, message, row, trace),
+            Step::Call(message, row) => call(visit, message, row, story),
             Step::Effect(entry) => effect(visit, entry),
             Step::Attempts(counter) => attempts(visit, counter, trace),
             Step::FirstFailure(handler) => first_failure(handler),
@@ -109,7 +109,7 @@ fn sent(visit: &Visit, message: &Finished) -> Item {
     }
 }
 
-fn call(visit: &Visit, message: &Finished, call: &FinishedCall, trace: &Trace) -> Item {
+fn call(visit: &Visit, message: &Finished, call: &FinishedCall, story: &Story) -> Item {
     let (tone, verb, reason) = match call.outcome {
         CallOutcome::Processed => (Tone::Good, " processed ", ""),
         CallOutcome::Skipped => (Tone::Plain, " skipped ", ", as a duplicate or an old version"),
@@ -120,8 +120,10 @@ fn call(visit: &Visit, message: &Finished, call: &FinishedCall, trace: &Trace) -
         title: html! { strong { (name(&call.handler)) } (verb) (data(visit, &message.message_type, 200)) (reason) },
         detail: html! {
             (message_link(visit, &message.id))
-            @if visit.may_change() && message.bytes.is_some() && has_made_claim(call, trace) {
+            @if let Some(release) = &call.release { ", release " code { (name(release)) } }
+            @if visit.may_change() && message.bytes.is_some() && has_made_claim(call, &story.trace) {
                 @let fields = visit.params.only(&["id"]).with("handler", &call.handler).with("digest", &message.digest);
+                @let fields = fields.with("as_of", story.as_of);
                 " " a.button.small href=(visit.url_with("/message/rerun", &fields)) { "Rerun…" }
             }
         },

@@ -78,7 +78,8 @@ pub(crate) const JOB_LETTERS: SideTable = SideTable {
 
 /// The messages that a service has finished. Only a service with `keep_finished` needs this table.
 ///
-/// A message has one row with its content, and one for each claim of each handler that was called for it.
+/// A message has one row with its content, and one for each claim of each handler that was called for it. A row with
+/// the outcome `cancelled` says that a message's handler has cancelled a delayed message.
 pub const FINISHED_TABLE: SideTable = SideTable {
     name: "idem_finished",
     columns: &[
@@ -93,8 +94,9 @@ pub const FINISHED_TABLE: SideTable = SideTable {
         ("version", Type::Number, REQUIRED),
         ("kept_at", Type::Number, REQUIRED),
         ("expires_at", Type::Number, REQUIRED),
-        // The next eight columns are only used in the message's own row.
+        // Where the row has come from: a message's inbox or consumer, or the release that has called a handler.
         ("source", Type::Name, OPTIONAL),
+        // The next seven columns are not used in a handler's row.
         ("message_type", Type::Name, OPTIONAL),
         ("sent_at", Type::Number, OPTIONAL),
         // A hash of `ordering_key`. Null if the message has none.

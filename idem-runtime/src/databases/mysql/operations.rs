@@ -27,6 +27,7 @@ impl Operations for MySql {
         has_rights: true,
         now: "CURRENT_TIMESTAMP(6)",
         rfc3339: |time| format!("DATE_FORMAT(CONVERT_TZ({time}, @@time_zone, '+00:00'), '%Y-%m-%dT%H:%i:%s.%fZ')"),
+        milliseconds: |time| format!("CAST(FLOOR(UNIX_TIMESTAMP({time}) * 1000) AS SIGNED)"),
         age: |time| format!("TIMESTAMPDIFF(SECOND, {time}, CURRENT_TIMESTAMP(6))"),
         within_last: |unit| format!("processed_at > CURRENT_TIMESTAMP(6) - INTERVAL 1 {unit}"),
         minutes_ago: |minutes| format!("CURRENT_TIMESTAMP(6) - INTERVAL {minutes} MINUTE"),

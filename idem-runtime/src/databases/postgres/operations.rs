@@ -37,6 +37,7 @@ impl Operations for sqlx::Postgres {
         has_rights: true,
         now: "now()",
         rfc3339: |time| format!("to_char({time} AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')"),
+        milliseconds: |time| format!("floor(extract(epoch FROM {time}::timestamptz) * 1000)::bigint"),
         age: |time| format!("extract(epoch FROM now() - {time})::bigint"),
         within_last: |unit| format!("processed_at > now() - interval '1 {unit}'"),
         minutes_ago: |minutes| format!("now() - interval '{minutes} minutes'"),

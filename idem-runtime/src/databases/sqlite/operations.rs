@@ -20,6 +20,7 @@ impl Operations for Sqlite {
         has_rights: false,
         now: "'now'",
         rfc3339: |time| format!("strftime('%Y-%m-%dT%H:%M:%fZ', {time})"),
+        milliseconds: |time| format!("CAST(round((julianday({time}) - 2440587.5) * 86400000) AS integer)"),
         age: |time| format!("CAST(round((julianday('now') - julianday({time})) * 86400) AS integer)"),
         within_last: |unit| format!("julianday(processed_at) > julianday('now', '-1 {unit}')"),
         minutes_ago: |minutes| format!("strftime('%Y-%m-%d %H:%M:%f', 'now', '-{minutes} minutes')"),

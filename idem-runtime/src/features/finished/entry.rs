@@ -9,8 +9,10 @@ use crate::backend::syntax::one_of;
 use crate::backend::tables::optional::FINISHED_TABLE;
 use crate::error::Error;
 use crate::features::finished::call::CallOutcome;
-use crate::features::finished::row::{VERSION, hash_of_key};
+use crate::features::finished::row::{RERUN, VERSION};
 use crate::features::finished::table::FinishedMessages;
+use crate::features::inbox::caller::CANCELLED;
+use crate::features::inbox::row::hash_of_key;
 use crate::message::tombstone::time_of;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -52,7 +54,8 @@ impl Finished {
     }
 }
 
-/// How one handler has finished with a message. Of several calls with the same outcome, only the first is kept.
+/// How one handler has finished with a message. Each rerun that has processed it is a call of its own. Of other calls with the same
+/// outcome, only one is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FinishedCall {
@@ -66,6 +69,10 @@ pub struct FinishedCall {
     pub keys: Vec<String>,
     /// When an operator last queued the message for this handler again.
     pub rerun_at: Option<SystemTime>,
+    /// The release that has made the call: the service's version, and a hash of its program. `None` if idem 0.1.9 has kept it.
+    pub release: Option<String>,
+    /// The outcome as it is stored, which tells reruns apart.
+    stored_outcome: String,
     pub(crate) arrival: i64,
     pub(crate) has_ledger: bool,
 }
@@ -80,10 +87,13 @@ impl<DB: Backend> FinishedMessages<DB> {
         limit: usize,
     ) -> Result<Option<Vec<String>>, Error> {
         let ids = one_of("message_id", ids.iter().map(|id| DB::SYNTAX.literal(id)));
-        let mut selects = vec![format!("SELECT digest, kept_at FROM idem_finished WHERE {ids}")];
+        let mut selects = vec![format!(
+            "SELECT digest, kept_at FROM idem_finished WHERE {ids} AND outcome <> '{CANCELLED}'"
+        )];
         for key in keys {
             selects.push(format!(
-                "SELECT * FROM (SELECT digest, kept_at FROM idem_finished WHERE key_hash = {} ORDER BY kept_at DESC LIMIT {limit}) AS by_key",
+                "SELECT * FROM (SELECT digest, kept_at FROM idem_finished WHERE key_hash = {} AND outcome = '' \
+                 ORDER BY kept_at DESC LIMIT {limit}) AS by_key",
                 hash_of_key(key.as_bytes())
             ));
         }
@@ -124,9 +134,7 @@ fn assemble(rows: &[Box<dyn Row>]) -> sqlx::Result<Vec<Finished>> {
         }
     }
     for row in rows {
-        let name = row.text(1)?;
-        let mut outcomes = [CallOutcome::Processed, CallOutcome::Skipped, CallOutcome::Dead].into_iter();
-        if let Some(outcome) = outcomes.find(|outcome| outcome.name() == name)
+        if let Some(outcome) = read_outcome(&row.text(1)?)
             && let Some(message) = messages.get_mut(&row.text(0)?)
         {
             add_claim(&mut message.calls, outcome, &**row)?;
@@ -138,6 +146,15 @@ fn assemble(rows: &[Box<dyn Row>]) -> sqlx::Result<Vec<Finished>> {
         message.calls.sort_by_key(|call| call.at);
     }
     Ok(messages)
+}
+
+/// Returns `None` for a row that is no call.
+fn read_outcome(stored: &str) -> Option<CallOutcome> {
+    if stored.starts_with(RERUN) {
+        return Some(CallOutcome::Processed);
+    }
+    let mut outcomes = [CallOutcome::Processed, CallOutcome::Skipped, CallOutcome::Dead].into_iter();
+    outcomes.find(|outcome| outcome.name() == stored)
 }
 
 fn read_message(row: &dyn Row) -> sqlx::Result<Finished> {
@@ -160,10 +177,11 @@ fn read_message(row: &dyn Row) -> sqlx::Result<Finished> {
 /// Adds a handler's row to its call.
 fn add_claim(calls: &mut Vec<FinishedCall>, outcome: CallOutcome, row: &dyn Row) -> sqlx::Result<()> {
     let handler = row.text(11)?;
+    let stored_outcome = row.text(1)?;
     let key = Some(row.text(2)?).filter(|key| !key.is_empty());
     match calls
         .iter_mut()
-        .find(|call| call.handler == handler && call.outcome == outcome)
+        .find(|call| call.handler == handler && call.stored_outcome == stored_outcome)
     {
         Some(call) => call.keys.extend(key),
         None => calls.push(FinishedCall {
@@ -172,6 +190,8 @@ fn add_claim(calls: &mut Vec<FinishedCall>, outcome: CallOutcome, row: &dyn Row)
             at: time_of(row.number(3)?),
             keys: Vec::from_iter(key),
             rerun_at: row.optional_number(12)?.map(time_of),
+            release: row.optional_text(4)?,
+            stored_outcome,
             arrival: row.number(13)?,
             has_ledger: row.number(14)? != 0,
         }),

@@ -8,9 +8,9 @@ use sha2::{Digest as _, Sha256};
 use crate::backend::statement::{Statement, Value};
 use crate::backend::syntax::{Syntax, milliseconds};
 use crate::backend::tables::optional::FINISHED_TABLE;
-use crate::event::id::key_hash;
-use crate::features::finished::call::EndedCall;
-use crate::features::inbox::row::{NewRow, shown};
+use crate::features::finished::call::{CallOutcome, EndedCall};
+use crate::features::finished::note::RerunNote;
+use crate::features::inbox::row::{NewRow, hash_of_key, shown};
 use crate::features::inbox::wait::LONGEST;
 use crate::message::key::MAX_KEY_BYTES;
 use crate::protocol::letter::progress::{Headers, encode_headers};
@@ -21,10 +21,9 @@ pub(crate) const VERSION: u32 = 1;
 /// The most rows in one INSERT. SQLite takes 32,766 parameters.
 const MOST_ROWS: usize = 1000;
 
-/// Returns the hash under which messages with this ordering key are found.
-pub(crate) fn hash_of_key(key: &[u8]) -> i64 {
-    key_hash(&key.escape_ascii().to_string())
-}
+/// How the `outcome` of a rerun's call begins if it has processed the message. The time of the rerun follows, so that each has a
+/// row of its own.
+pub(crate) const RERUN: &str = "rerun ";
 
 /// A message that is about to be kept.
 #[derive(Debug, Clone)]
@@ -108,19 +107,26 @@ impl NewMessage {
         self.key.as_ref().map_or(0, Vec::len) + headers.sum::<usize>() + self.payload.len()
     }
 
-    /// Returns the statements that keep these messages for this time. Rows that exist only get a new time of expiry.
-    pub(super) fn inserts(sql: &Syntax, messages: Vec<Self>, time: Duration) -> Vec<Statement> {
+    /// Returns the statements that keep these messages for this time. Rows that exist get a new time of expiry. If a message has been
+    /// processed again, because its claim was removed, that call takes the place of the earlier one.
+    pub(super) fn inserts(sql: &Syntax, messages: Vec<Self>, time: Duration, release: &str) -> Vec<Statement> {
         // A statement may not write a row twice. The order keeps two processes from deadlocking on the same rows.
         let mut rows = BTreeMap::new();
         for message in messages {
-            message.add_rows(&mut rows);
+            message.add_rows(&mut rows, release);
         }
 
         let now = sql.now;
         let expires_at = format!("{now} + {}", time.min(LONGEST).as_millis());
         let into = format!("idem_finished ({}, version, kept_at, expires_at)", Row::COLUMNS);
         let columns = |_, row: &[String]| format!("{}, {VERSION}, {now}, {expires_at}", row.join(", "));
-        let or_update = format!("{} expires_at = {expires_at}", (sql.or_update)(FINISHED_TABLE.key));
+        let if_processed = format!("CASE WHEN idem_finished.outcome = '{}'", CallOutcome::Processed.name());
+        let or_update = format!(
+            "{} expires_at = {expires_at}, kept_at = {if_processed} THEN {now} ELSE idem_finished.kept_at END, \
+             source = {if_processed} THEN {} ELSE idem_finished.source END",
+            (sql.or_update)(FINISHED_TABLE.key),
+            sql.literal(release)
+        );
         let mut rows = rows.into_iter().map(|(key, row)| row.into_values(&key)).peekable();
         let mut statements = Vec::new();
         while rows.peek().is_some() {
@@ -130,13 +136,17 @@ impl NewMessage {
         statements
     }
 
-    fn add_rows(mut self, rows: &mut BTreeMap<RowKey, Row>) {
+    fn add_rows(mut self, rows: &mut BTreeMap<RowKey, Row>, release: &str) {
         if self.is_ignored {
             self.headers.clear();
             self.payload.clear();
         }
         let digest = self.digest();
         for call in &self.calls {
+            let outcome = match RerunNote::read(&self.headers, call.handler.consumer) {
+                Some(note) if call.outcome == CallOutcome::Processed => format!("{RERUN}{}", note.queued_at),
+                _ => call.outcome.name().to_owned(),
+            };
             let none = [String::new()];
             let keys = if call.keys.is_empty() { &none[..] } else { &call.keys };
             for key in keys {
@@ -144,11 +154,12 @@ impl NewMessage {
                     message_id: key.clone(),
                     handler: call.handler.consumer,
                     digest: digest.clone(),
-                    outcome: call.outcome.name().to_owned(),
+                    outcome: outcome.clone(),
                 };
-                rows.insert(key, self.call_row(call));
+                rows.insert(key, self.call_row(call, release));
             }
         }
+        self.headers.retain(|(name, _)| name != RerunNote::HEADER);
         let key = RowKey {
             message_id: shown(&self.id, MAX_KEY_BYTES),
             digest,
@@ -191,8 +202,9 @@ impl NewMessage {
         row
     }
 
-    fn call_row(&self, call: &EndedCall) -> Row {
+    fn call_row(&self, call: &EndedCall, release: &str) -> Row {
         Row {
+            source: Some(release.to_owned()),
             arrival: Some(self.arrival.as_nanos()),
             has_ledger: Some(call.handler.effect_facts.iter().all(|effect| effect.has_ledger)),
             ..Row::default()

@@ -25,10 +25,11 @@ impl<DB: Backend> FinishedMessages<DB> {
         Self { pool: pool.clone() }
     }
 
-    /// Keeps these messages for this time. After an error, some of their rows may have been written.
-    pub async fn keep(&self, messages: Vec<NewMessage>, time: Duration) -> Result<(), Error> {
+    /// Keeps these messages for this time, with the release that has called their handlers. After an error, some of their rows may
+    /// have been written.
+    pub async fn keep(&self, messages: Vec<NewMessage>, time: Duration, release: &str) -> Result<(), Error> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
-        for insert in NewMessage::inserts(DB::SYNTAX, messages, time) {
+        for insert in NewMessage::inserts(DB::SYNTAX, messages, time, release) {
             autonomous::send_or(&mut guard, Script::committed(insert), Error::at_finished).await?;
         }
         Ok(())
@@ -49,7 +50,7 @@ impl<DB: Backend> FinishedMessages<DB> {
             arrival: Duration::ZERO,
             calls: Vec::new(),
         };
-        let insert = NewMessage::inserts(DB::SYNTAX, vec![message], Duration::ZERO).pop();
+        let insert = NewMessage::inserts(DB::SYNTAX, vec![message], Duration::ZERO, "").pop();
         let mut tx = Transaction::begin(&self.pool).await?;
         let inserted = DB::query(tx.connection(), insert.unwrap_or_default()).await;
         tx.roll_back().await;

@@ -32,6 +32,11 @@ pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
     key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
 }
 
+/// Returns the hash under which `idem_finished` has the messages with this ordering key.
+pub(crate) fn hash_of_key(key: &[u8]) -> i64 {
+    key_hash(&key.escape_ascii().to_string())
+}
+
 /// Cuts a text that is only for operators to its column's size. NULs are replaced first, because each replacement takes three
 /// bytes.
 pub(crate) fn shown(text: &str, bytes: usize) -> String {
@@ -194,6 +199,11 @@ impl NewRow {
     /// Whether this is a message, and not a copy, that is due at once.
     pub(super) fn is_due_message(&self) -> bool {
         self.handler.is_empty() && self.not_before().is_none_or(|time| time <= SystemTime::now())
+    }
+
+    /// Whether its sender has given it a time, which may have passed.
+    pub(super) fn is_delayed(&self) -> bool {
+        matches!(self.timing, Timing::At(_) | Timing::DueTimer)
     }
 
     pub(super) fn not_before(&self) -> Option<SystemTime> {

@@ -40,6 +40,7 @@
 //! INSERT and UPDATE on the optional [`JOB_TABLES`]. Consumers and operators need all four rights on the optional
 //! [`DECLARATION_TABLES`]. A pruner that may not read `idem_declarations` does not know the recorded windows.
 //! A service with `keep_finished` needs all four rights on the [`FINISHED_TABLE`], and rerunning or erasing needs SELECT and UPDATE.
+//! Dropping a rerun's messages from the inbox needs the same, and SELECT, INSERT and UPDATE on the claims.
 //!
 //! MySQL hides a table from a user without any right on it, so that user's pruner skips it without an error. Grant
 //! SELECT on `idem_format` to every user that migrates or prunes; otherwise nothing notices a newer [`FORMAT`].

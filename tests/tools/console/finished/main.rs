@@ -20,8 +20,10 @@ use idem_tests::consuming::until;
 mod postgres {
     type Db = sqlx::Postgres;
     const SERIAL: &str = "bigserial PRIMARY KEY";
+    mod days;
     mod erasing;
     mod keeping;
+    mod repairs;
     mod reruns;
     #[path = "../../../support/rows_read.rs"]
     mod rows_read;
@@ -36,6 +38,7 @@ mod mysql {
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod erasing;
     mod keeping;
+    mod repairs;
     mod reruns;
     #[path = "../../../support/rows_read.rs"]
     mod rows_read;
@@ -50,6 +53,7 @@ mod sqlite {
     const SERIAL: &str = "integer PRIMARY KEY";
     mod erasing;
     mod keeping;
+    mod repairs;
     mod reruns;
     #[path = "../../../support/rows_read.rs"]
     mod rows_read;

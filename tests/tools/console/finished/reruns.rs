@@ -91,12 +91,17 @@ async fn p13_the_consoles_button_reruns_one_message_once_however_often_it_is_con
         console
             .post("/message/rerun", &form)
             .await
-            .has(409, &["cannot be rerun"]);
+            .has(409, &["already been rerun"]);
         shop.drain().await;
         console
             .post("/message/rerun", &form)
             .await
-            .has(409, &["cannot be rerun"]);
+            .has(409, &["already been rerun"]);
+
+        // Back loads the question again.
+        shop.now().await;
+        let again = console.get(&timeline.link("Rerun…")).await;
+        again.has(409, &["already been rerun", " UTC"]);
     })
     .await;
     assert_eq!(shop.applied("book paid-1").await.len(), 2);

@@ -16,6 +16,7 @@ use crate::features::replicas::Replicas;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::change::{Change, Preview, Progress};
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
+use crate::operating::operator::actions::rerun::undo::restore_claims;
 use crate::protocol::autonomous::{self, Transaction};
 
 /// How many rows one query reads while an action is planned.
@@ -248,6 +249,7 @@ async fn change<DB: Backend>(
             Action::RunMessage,
         ),
         InboxAction::Drop => {
+            restore_claims::<DB>(conn, &rows).await?;
             wake_timers_behind::<DB>(conn, &rows).await?;
             (format!("DELETE FROM idem_inbox WHERE {rows}"), Action::DropMessage)
         }

@@ -4,7 +4,11 @@
 //! transaction, and a copy that has run has a new claim. So the same period never selects a message twice.
 
 mod apply;
+mod candidates;
+mod payloads;
 mod plan;
+mod releases;
 mod select;
+pub(super) mod undo;
 
-pub use plan::{LeftOut, Rerun, RerunPlan};
+pub use plan::{LeftOut, Payload, Rerun, RerunPlan};

@@ -1,17 +1,19 @@
 //! Applies a rerun in steps, each of which replaces some claims by copies of their messages in the inbox.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
 use crate::backend::ledger::{NOT_APPLIED, REPLACED};
+use crate::backend::operations::Table;
 use crate::backend::route::tenant_of;
-use crate::backend::syntax::one_of;
+use crate::backend::syntax::{milliseconds, one_of};
 use crate::backend::tables::EFFECTS;
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::features::finished::note::{RemovedClaim, RerunNote};
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::{Recorder, Subject};
 use crate::features::inbox::State;
@@ -20,7 +22,7 @@ use crate::features::inbox::row::{NewRow, lane};
 use crate::features::inbox::wait::Wait;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::change::{Change, Preview, Progress};
-use crate::operating::operator::actions::forget::period::{CHUNK, remove_claims};
+use crate::operating::operator::actions::forget::period::{CHUNK, done_claims, remove_claims};
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::operating::operator::actions::rerun::plan::{PlannedMessage, RerunPlan};
 use crate::protocol::autonomous::Transaction;
@@ -101,16 +103,16 @@ impl RerunPlan {
             .iter()
             .filter(|planned| contents.contains_key(&planned.message.digest));
         let keys: Vec<&str> = whole.flat_map(|planned| &planned.keys).map(String::as_str).collect();
-        let mut removed = HashSet::new();
-        for keys in keys.chunks(CHUNK) {
-            let mut gone = Vec::new();
-            for &table in &self.tables {
-                gone.extend(remove_claims::<DB>(conn, table, &self.condition, keys).await?);
-            }
-            // A key has a claim in each table while its handler moves to the table by days.
-            gone.retain(|key| removed.insert(key.clone()));
+        let mut removed = self.remove::<DB>(conn, &self.condition, &keys).await?;
+        let is_removed = |planned: &&PlannedMessage| planned.keys.iter().any(|key| removed.contains_key(key));
+        let own_keys = step.iter().filter(is_removed).flat_map(|planned| &planned.own_keys);
+        let own_keys: Vec<&str> = own_keys.map(String::as_str).collect();
+        let of_handler = format!("consumer = {}", sql.literal(&self.handler));
+        removed.extend(self.remove::<DB>(conn, &of_handler, &own_keys).await?);
+
+        for gone in Vec::from_iter(removed.keys().cloned()).chunks(CHUNK) {
             if has_ledger {
-                DB::query(conn, reopen_effects::<DB>(&self.handler, &gone)).await?;
+                DB::query(conn, reopen_effects::<DB>(&self.handler, gone)).await?;
             }
             let subjects: Vec<Subject> = gone
                 .iter()
@@ -119,14 +121,16 @@ impl RerunPlan {
             recorder.write::<DB>(conn, Action::Rerun, &subjects).await?;
         }
 
+        let now = DB::query(conn, format!("SELECT {}", sql.now)).await?.rows.pop();
+        let now = now.ok_or(sqlx::Error::RowNotFound)?.number(0)?;
         let mut dispositions = Vec::new();
         let mut copies = Vec::new();
         let mut digests = Vec::new();
         for planned in step {
             let digest = &planned.message.digest;
             match contents.get(digest) {
-                Some(content) if planned.keys.iter().any(|key| removed.contains(key)) => {
-                    copies.push(self.copy(planned, content));
+                Some(content) if planned.keys.iter().any(|key| removed.contains_key(key)) => {
+                    copies.push(self.copy(planned, content, &self.note(planned, &removed, now))?);
                     digests.push(sql.literal(digest));
                     dispositions.push(Disposition::Done);
                 }
@@ -137,8 +141,7 @@ impl RerunPlan {
             DB::query(conn, NewRow::insert(sql, &step[0].message.source, copies)).await?;
             // The `coalesce` keeps the planner from reading all of the handler's rows.
             let mark = format!(
-                "UPDATE idem_finished SET rerun_at = {} WHERE {} AND coalesce(handler, '') = {}",
-                sql.now,
+                "UPDATE idem_finished SET rerun_at = {now} WHERE {} AND coalesce(handler, '') = {}",
                 one_of("digest", digests),
                 sql.literal(&self.handler)
             );
@@ -147,7 +150,67 @@ impl RerunPlan {
         Ok(dispositions)
     }
 
-    fn copy(&self, PlannedMessage { message, .. }: &PlannedMessage, (headers, payload): &(Headers, Vec<u8>)) -> NewRow {
+    /// Removes the claims that meet the condition and have one of these keys, and returns them by their keys. A key has a claim in each
+    /// table while its handler moves to the table by days.
+    async fn remove<DB: Backend>(
+        &self,
+        conn: &mut DB::Connection,
+        condition: &str,
+        keys: &[&str],
+    ) -> sqlx::Result<HashMap<String, Vec<RemovedClaim>>> {
+        let time = (DB::OPERATOR_SQL.milliseconds)("processed_at");
+        let mut removed: HashMap<String, Vec<RemovedClaim>> = HashMap::new();
+        for keys in keys.chunks(CHUNK) {
+            for &table in &self.tables {
+                let day = match table {
+                    Table::ByDay => "CAST(day - date '1970-01-01' AS bigint)",
+                    Table::Plain => "NULL",
+                };
+                let claims = done_claims::<DB>(table, condition, keys);
+                let rows = DB::query(conn, format!("SELECT message_id, {day}, {time} {claims}"))
+                    .await?
+                    .rows;
+                let gone = remove_claims::<DB>(conn, table, condition, keys).await?;
+                for row in rows {
+                    let claim = RemovedClaim {
+                        key: row.text(0)?,
+                        day: row.optional_number(1)?,
+                        processed_at: row.number(2)?,
+                    };
+                    if gone.contains(&claim.key) {
+                        removed.entry(claim.key.clone()).or_default().push(claim);
+                    }
+                }
+            }
+        }
+        Ok(removed)
+    }
+
+    fn note(&self, planned: &PlannedMessage, removed: &HashMap<String, Vec<RemovedClaim>>, now: i64) -> RerunNote {
+        let stored = |time| i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
+        let keys = planned.keys.iter().chain(&planned.own_keys);
+        let claims: Vec<RemovedClaim> = keys.filter_map(|key| removed.get(key)).flatten().cloned().collect();
+        let times = claims.iter().map(|claim| claim.processed_at);
+        RerunNote {
+            handler: self.handler.clone(),
+            digest: planned.message.digest.clone(),
+            queued_at: now,
+            first_run_at: times.fold(stored(planned.first_run_at), i64::min),
+            earlier_rerun_at: planned.rerun_at.map(stored),
+            claims,
+        }
+    }
+
+    fn copy(
+        &self,
+        PlannedMessage { message, .. }: &PlannedMessage,
+        (headers, payload): &(Headers, Vec<u8>),
+        note: &RerunNote,
+    ) -> sqlx::Result<NewRow> {
+        let note = serde_json::to_vec(note).map_err(|error| sqlx::Error::Encode(error.into()))?;
+        let mut headers = headers.clone();
+        headers.retain(|(name, _)| name != RerunNote::HEADER);
+        headers.push((RerunNote::HEADER.to_owned(), note));
         let wait = Wait {
             state: State::Ready,
             is_row_missing: false,
@@ -162,7 +225,13 @@ impl RerunPlan {
             .as_ref()
             .map(|key| lane(&message.source, &self.handler, key));
         let content = (&payload[..], &headers[..], SystemTime::now());
-        NewRow::copy(&self.handler, [&message.id, &message.message_type], content, lane, wait)
+        Ok(NewRow::copy(
+            &self.handler,
+            [&message.id, &message.message_type],
+            content,
+            lane,
+            wait,
+        ))
     }
 }
 

@@ -13,9 +13,38 @@ use crate::util::finding::counted;
 pub struct Rerun {
     pub(super) handler: String,
     pub(super) period: Range<SystemTime>,
-    pub(super) digest: Option<String>,
+    pub(super) selection: Selection,
+    pub(super) releases: Releases,
+    pub(super) payload: Option<Payload>,
     pub(super) takes_business_keys: bool,
     pub(super) takes_earlier_reruns: bool,
+}
+
+/// Which of a period's messages are selected.
+#[derive(Debug, Clone)]
+pub(super) enum Selection {
+    All,
+    Digest(String),
+    Ids(Vec<String>),
+}
+
+/// Which releases' calls are selected.
+#[derive(Debug, Clone)]
+pub(super) enum Releases {
+    /// The period must not have several.
+    TheOnlyOne,
+    Named(Vec<String>),
+    All,
+}
+
+/// Which payload runs again, if a claim's messages were kept with different ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Payload {
+    /// The first one that the handler has processed.
+    First,
+    /// The one that has arrived last, such as a corrected event that was skipped as a duplicate.
+    Latest,
 }
 
 impl Rerun {
@@ -24,7 +53,9 @@ impl Rerun {
         Self {
             handler: handler.to_owned(),
             period,
-            digest: None,
+            selection: Selection::All,
+            releases: Releases::TheOnlyOne,
+            payload: None,
             takes_business_keys: false,
             takes_earlier_reruns: true,
         }
@@ -33,10 +64,35 @@ impl Rerun {
     /// The message with this [digest](Finished::digest), if its claim was made before this time. Its business key is removed too.
     pub fn message(handler: &str, digest: &str, before: SystemTime) -> Self {
         Self {
-            digest: Some(digest.to_owned()),
+            selection: Selection::Digest(digest.to_owned()),
             takes_business_keys: true,
             ..Self::period(handler, SystemTime::UNIX_EPOCH..before)
         }
+    }
+
+    /// Selects only the messages with these ids.
+    pub fn ids(mut self, ids: Vec<String>) -> Self {
+        self.selection = Selection::Ids(ids);
+        self
+    }
+
+    /// Selects only the messages that one of these [releases](crate::operator::FinishedCall::release) has processed. `unknown`
+    /// stands for those without one. By default, a whole period is refused if it has several releases.
+    pub fn releases(mut self, names: Vec<String>) -> Self {
+        self.releases = Releases::Named(names);
+        self
+    }
+
+    /// Selects the messages of all releases.
+    pub fn all_releases(mut self) -> Self {
+        self.releases = Releases::All;
+        self
+    }
+
+    /// Which payload runs again. By default, the rerun is refused if any claim's messages were kept with different ones.
+    pub fn payload(mut self, payload: Payload) -> Self {
+        self.payload = Some(payload);
+        self
     }
 
     /// Whether to include the messages with a business key, and remove that claim too. Default: no.
@@ -71,6 +127,8 @@ pub struct LeftOut {
     pub without_inbox: u64,
     /// Messages that have been rerun already.
     pub rerun_before: u64,
+    /// Messages that another release has processed than those that were named.
+    pub other_releases: u64,
 }
 
 impl LeftOut {
@@ -92,6 +150,7 @@ impl LeftOut {
                 "from a source that no process has reported with an inbox and this handler",
             ),
             (self.rerun_before, "message", "from an earlier rerun"),
+            (self.other_releases, "message", "that another release has processed"),
         ];
         let some = all.into_iter().filter(|(count, ..)| *count > 0);
         some.map(|(count, noun, reason)| format!("{} {reason}", counted(count, noun)))
@@ -104,6 +163,10 @@ impl LeftOut {
 pub(super) struct PlannedMessage {
     pub(super) message: Finished,
     pub(super) keys: Vec<String>,
+    /// If it has a business key, its own key. As a duplicate, it may have claimed that after the period.
+    pub(super) own_keys: Vec<String>,
+    pub(super) first_run_at: SystemTime,
+    pub(super) rerun_at: Option<SystemTime>,
 }
 
 /// The finished messages that are about to be queued for one handler again.
@@ -114,6 +177,10 @@ pub struct RerunPlan {
     pub left_out: LeftOut,
     /// If the period begins before the oldest message that is kept for this handler, when that one was kept.
     pub kept_since: Option<SystemTime>,
+    /// When any of the selected messages was last rerun, if that was after the period.
+    pub rerun_at: Option<SystemTime>,
+    /// How many of the messages run with another payload than last time.
+    pub(super) other_payloads: u64,
     /// In the order in which the handler ran them.
     pub(super) messages: Vec<PlannedMessage>,
     pub(super) handler: String,
@@ -141,9 +208,12 @@ impl RerunPlan {
             "Newer messages with the same ordering keys have already run, and these come after them.".to_owned(),
             "An effect that is done keeps its result, and is not called again.".to_owned(),
             "Events and jobs with derived ids keep them, so receivers that have had them skip them.".to_owned(),
-            "A job that these messages have sent, and that was cancelled, is sent again.".to_owned(),
-            "The claims are removed for good, even if you drop the queued messages.".to_owned(),
+            "A delayed job that was cancelled outside a message's handler is sent again.".to_owned(),
         ];
+        if self.other_payloads > 0 {
+            let messages = counted(self.other_payloads, "message");
+            sentences.push(format!("For {messages}, the payload is another one than last time."));
+        }
         if self.is_paused {
             sentences.push("The handler is paused, so the messages wait in the inbox until you resume it.".to_owned());
         }

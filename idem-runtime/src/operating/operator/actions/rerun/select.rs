@@ -1,8 +1,7 @@
 //! Plans a rerun: finds the message that has made each of a handler's claims.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::time::{Duration, SystemTime};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::SystemTime;
 
 use crate::backend::Backend;
 use crate::backend::operations::Table;
@@ -12,7 +11,7 @@ use crate::error::Error;
 use crate::features::dead_letters::queries::select;
 use crate::features::declarations::Records;
 use crate::features::finished::call::CallOutcome;
-use crate::features::finished::entry::{Finished, FinishedCall};
+use crate::features::finished::entry::Finished;
 use crate::features::finished::table::FinishedMessages;
 use crate::features::replicas::Replicas;
 use crate::message::tombstone::time_of;
@@ -20,66 +19,8 @@ use crate::operating::operator::Operator;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::forget::period::{CHUNK, done_claims};
 use crate::operating::operator::actions::outcome::{ActionError, Objection, ObjectionKind};
-use crate::operating::operator::actions::rerun::plan::{LeftOut, PlannedMessage, Rerun, RerunPlan};
-
-/// A kept message that the handler has processed or skipped.
-struct Candidate {
-    message: Finished,
-    /// The call that processed it or, failing that, the one that skipped it. It has the keys of both.
-    call: FinishedCall,
-}
-
-impl Candidate {
-    fn new(mut message: Finished, handler: &str) -> Option<Self> {
-        let mut calls = std::mem::take(&mut message.calls);
-        calls.retain(|call| call.handler == handler && call.outcome != CallOutcome::Dead);
-        calls.sort_by_key(|call| call.outcome);
-        let mut calls = calls.into_iter();
-        let mut call = calls.next()?;
-        call.keys.extend(calls.flat_map(|other| other.keys));
-        call.keys.sort();
-        call.keys.dedup();
-        Some(Self { message, call })
-    }
-
-    fn has_business_key(&self) -> bool {
-        self.call.keys.iter().any(|key| key.starts_with('|'))
-    }
-
-    /// The keys under which other messages are duplicates of this one.
-    fn identities(&self) -> impl Iterator<Item = &String> {
-        let has_business_key = self.has_business_key();
-        self.call
-            .keys
-            .iter()
-            .filter(move |key| key.starts_with('|') == has_business_key)
-    }
-
-    /// Whether it is known to be the message that has made its claim. One that was only skipped may be a duplicate of another
-    /// message that was not kept, unless its key is its own id.
-    fn is_proven_maker(&self) -> bool {
-        self.call.outcome == CallOutcome::Processed || self.identities().all(|key| *key == self.message.id)
-    }
-
-    /// Ranks the messages that share a key. The first is the one that has made the claim: it was processed, in the period or
-    /// next to it. After a crash, that message may only have been kept as a duplicate, but earlier than the others.
-    fn rank(&self, rerun: &Rerun) -> impl Ord + use<> {
-        let at = self.call.rerun_at.unwrap_or(self.call.at);
-        let distance = rerun
-            .period
-            .start
-            .duration_since(at)
-            .or(at.duration_since(rerun.period.end));
-        let last_processed = (self.call.outcome == CallOutcome::Processed).then_some(Reverse(at));
-        (
-            self.call.outcome,
-            distance.unwrap_or(Duration::ZERO),
-            last_processed,
-            at,
-            self.call.arrival,
-        )
-    }
-}
+use crate::operating::operator::actions::rerun::candidates::{Candidate, Claimants};
+use crate::operating::operator::actions::rerun::plan::{LeftOut, PlannedMessage, Rerun, RerunPlan, Selection};
 
 impl<DB: Backend> Actions<DB> {
     /// Plans to run finished messages again for one handler.
@@ -87,7 +28,8 @@ impl<DB: Backend> Actions<DB> {
     /// # Errors
     ///
     /// It objects if no messages are kept, if the period is not over, or if the handler has versions or an effect with
-    /// `no_ledger`.
+    /// `no_ledger`. It objects that the rerun is [doubtful](ObjectionKind::Doubtful) if it needs a choice of
+    /// [releases](Rerun::releases) or of a [payload](Rerun::payload).
     pub async fn plan_rerun(&self, rerun: &Rerun) -> Result<RerunPlan, ActionError> {
         if !self.exists(&FINISHED_TABLE).await? {
             let remedy = "a service only keeps them from the time when it has `keep_finished`. Without them, remove the claims \
@@ -102,6 +44,8 @@ impl<DB: Backend> Actions<DB> {
         let mut plan = RerunPlan {
             left_out: LeftOut::default(),
             kept_since: None,
+            rerun_at: None,
+            other_payloads: 0,
             messages: Vec::new(),
             handler: handler.clone(),
             is_paused: replicas.is_paused_everywhere(handler),
@@ -109,12 +53,57 @@ impl<DB: Backend> Actions<DB> {
             condition: self.claims_in_period(handler, &rerun.period).await?,
         };
 
-        let digests = match &rerun.digest {
-            Some(digest) => vec![digest.clone()],
-            None => self.digests_in_period(rerun, &mut plan).await?,
+        let candidates = match &rerun.selection {
+            Selection::All => {
+                let digests = self.digests_in_period(rerun, &mut plan).await?;
+                self.candidates(handler, digests).await?
+            }
+            Selection::Digest(digest) => self.with_duplicates(handler, [digest.clone()].into()).await?,
+            Selection::Ids(ids) => self.with_duplicates(handler, self.digests_of(ids).await?).await?,
         };
+        self.require_ledger(handler, &candidates).await?;
+        let reruns = candidates.iter().filter_map(|candidate| candidate.call.rerun_at);
+        plan.rerun_at = reruns.max().filter(|at| *at >= rerun.period.end);
+
+        let times = self.times_of_claims(&plan, &candidates).await?;
+        let mut claims = Claimants::of(&candidates, &times, rerun);
+        claims.retain(|claimants| claimants.all().any(|one| is_selected(&one.message, &rerun.selection)));
+        if let Selection::Ids(ids) = &rerun.selection {
+            count_missing_ids(&mut plan.left_out, ids, &candidates, &claims);
+        }
+        let mut chosen = Vec::new();
+        for claimants in claims {
+            match reason_to_leave_out(&mut plan.left_out, &claimants, rerun, &times, &replicas) {
+                Some(count) => *count += 1,
+                None => chosen.push(claimants),
+            }
+        }
+        plan.left_out.other_releases = self.pick_releases(rerun, &mut chosen).await?;
+
+        // The claims of one transaction have the same time.
+        chosen.sort_by_cached_key(|claimants| {
+            let call = &claimants.maker.call;
+            (call.keys.iter().filter_map(|key| times.get(key)).max(), call.arrival)
+        });
+        let picked = self.pick_payloads(rerun, &chosen).await?;
+        for (claimants, pick) in chosen.iter().zip(picked) {
+            if pick.message.bytes.is_none() {
+                plan.left_out.not_kept += 1;
+            } else if !has_inbox(&replicas, &pick.message, handler) {
+                plan.left_out.without_inbox += 1;
+            } else {
+                plan.other_payloads += u64::from(pick.message.digest != claimants.maker.message.digest);
+                plan.messages.push(planned(pick, claimants, &times));
+            }
+        }
+        self.require_no_waiting_payload(handler, &plan.messages).await?;
+        Ok(plan)
+    }
+
+    /// Reads those of these messages that the handler has processed or skipped.
+    async fn candidates(&self, handler: &str, digests: BTreeSet<String>) -> Result<Vec<Candidate>, Error> {
         let mut candidates = Vec::new();
-        for digests in digests.chunks(CHUNK) {
+        for digests in Vec::from_iter(digests).chunks(CHUNK) {
             let messages = FinishedMessages::new(&self.pool).read(digests, 0).await?;
             candidates.extend(
                 messages
@@ -122,34 +111,50 @@ impl<DB: Backend> Actions<DB> {
                     .filter_map(|message| Candidate::new(message, handler)),
             );
         }
-        self.require_ledger(handler, &candidates).await?;
+        Ok(candidates)
+    }
 
-        let times = self.times_of_claims(&plan, &candidates).await?;
-        let mut chosen = Vec::new();
-        for candidate in makers_of_claims(candidates, &times, rerun) {
-            match reason_to_leave_out(&mut plan.left_out, &candidate, rerun, &times, &replicas) {
-                Some(count) => *count += 1,
-                None => chosen.push(candidate),
-            }
+    /// Like [`candidates`](Self::candidates), and adds the messages that have the same keys.
+    async fn with_duplicates(&self, handler: &str, digests: BTreeSet<String>) -> Result<Vec<Candidate>, Error> {
+        let named = self.candidates(handler, digests).await?;
+        let keys: Vec<&str> = named
+            .iter()
+            .flat_map(Candidate::identities)
+            .map(String::as_str)
+            .collect();
+        let mut digests = BTreeSet::new();
+        for keys in keys.chunks(CHUNK) {
+            let calls = self.calls_with(handler, keys).await?;
+            digests.extend(calls.into_iter().map(|(_, digest)| digest));
         }
+        self.candidates(handler, digests).await
+    }
 
-        // The claims of one transaction have the same time.
-        chosen.sort_by_cached_key(|Candidate { call, .. }| {
-            (call.keys.iter().filter_map(|key| times.get(key)).max(), call.arrival)
-        });
-        for Candidate { message, mut call } in chosen {
-            call.keys.retain(|key| times.contains_key(key));
-            plan.messages.push(PlannedMessage {
-                message,
-                keys: call.keys,
-            });
-        }
-        Ok(plan)
+    /// Returns the digests of the kept messages with these ids.
+    async fn digests_of(&self, ids: &[String]) -> Result<BTreeSet<String>, Error> {
+        let ids = one_of("message_id", ids.iter().map(|id| DB::SYNTAX.literal(id)));
+        let query = format!("SELECT digest FROM idem_finished WHERE {ids} AND outcome = ''");
+        Ok(BTreeSet::from_iter(
+            select(&self.pool, &query, |row| row.text(0)).await?,
+        ))
+    }
+
+    /// Returns the key and the message's digest for each call in which the handler has processed or skipped one of these keys.
+    async fn calls_with(&self, handler: &str, keys: &[&str]) -> Result<Vec<(String, String)>, Error> {
+        let sql = DB::SYNTAX;
+        // The `coalesce` keeps the planner from reading all of the handler's rows.
+        let query = format!(
+            "SELECT message_id, digest FROM idem_finished WHERE {} AND coalesce(handler, '') = {} AND outcome <> '{}'",
+            one_of("message_id", keys.iter().map(|key| sql.literal(key))),
+            sql.literal(handler),
+            CallOutcome::Dead.name()
+        );
+        select(&self.pool, &query, |row| Ok((row.text(0)?, row.text(1)?))).await
     }
 
     /// Returns the digests of the kept messages that have one of the period's claims. Counts the claims that have no such
     /// message, and the messages that have no claim.
-    async fn digests_in_period(&self, rerun: &Rerun, plan: &mut RerunPlan) -> Result<Vec<String>, ActionError> {
+    async fn digests_in_period(&self, rerun: &Rerun, plan: &mut RerunPlan) -> Result<BTreeSet<String>, ActionError> {
         let sql = DB::SYNTAX;
         let handler = sql.literal(&rerun.handler);
         let claims = self
@@ -160,13 +165,7 @@ impl<DB: Backend> Actions<DB> {
         let mut digests = BTreeSet::new();
         let keys: Vec<&str> = claims.keys().collect();
         for keys in keys.chunks(CHUNK) {
-            // The `coalesce` keeps the planner from reading all of the handler's rows.
-            let query = format!(
-                "SELECT message_id, digest FROM idem_finished WHERE {} AND coalesce(handler, '') = {handler} AND outcome <> '{}'",
-                one_of("message_id", keys.iter().map(|key| sql.literal(key))),
-                CallOutcome::Dead.name()
-            );
-            let rows = select(&self.pool, &query, |row| Ok((row.text(0)?, row.text(1)?))).await?;
+            let rows = self.calls_with(&rerun.handler, keys).await?;
             let kept: HashSet<&str> = rows.iter().map(|(key, _)| key.as_str()).collect();
             plan.left_out.not_kept += keys.iter().filter(|key| !kept.contains(*key)).count() as u64;
             digests.extend(rows.into_iter().map(|(_, digest)| digest));
@@ -195,7 +194,7 @@ impl<DB: Backend> Actions<DB> {
             .pop()
             .map(time_of);
         plan.kept_since = oldest.filter(|oldest: &SystemTime| *oldest > rerun.period.start);
-        Ok(Vec::from_iter(digests))
+        Ok(digests)
     }
 
     /// Objects if the handler has an effect with `no_ledger`, or had one when it ran any of these messages.
@@ -247,42 +246,69 @@ fn calls_again(handler: &str) -> Objection {
     ObjectionKind::Conflict.because(what, "repair the data of its messages by hand")
 }
 
-/// Keeps the one candidate that has made each claim of the period.
-fn makers_of_claims(candidates: Vec<Candidate>, times: &HashMap<String, String>, rerun: &Rerun) -> Vec<Candidate> {
-    let mut makers: BTreeMap<&String, usize> = BTreeMap::new();
-    for (index, candidate) in candidates.iter().enumerate() {
-        for key in candidate.identities().filter(|key| times.contains_key(*key)) {
-            let maker = makers.entry(key).or_insert(index);
-            if candidate.rank(rerun) < candidates[*maker].rank(rerun) {
-                *maker = index;
-            }
+fn is_selected(message: &Finished, selection: &Selection) -> bool {
+    match selection {
+        Selection::All => true,
+        Selection::Digest(digest) => message.digest == *digest,
+        Selection::Ids(ids) => ids.contains(&message.id),
+    }
+}
+
+/// Counts the ids whose messages are not kept, or have no claim in the period.
+fn count_missing_ids(left_out: &mut LeftOut, ids: &[String], candidates: &[Candidate], claims: &[Claimants<'_>]) {
+    let kept: HashSet<&String> = candidates.iter().map(|one| &one.message.id).collect();
+    let claimants = claims.iter().flat_map(Claimants::all);
+    let claimed: HashSet<&String> = claimants.map(|one| &one.message.id).collect();
+    for id in BTreeSet::from_iter(ids) {
+        if !kept.contains(id) {
+            left_out.not_kept += 1;
+        } else if !claimed.contains(id) {
+            left_out.without_claim += 1;
         }
     }
-    let makers: HashSet<usize> = makers.into_values().collect();
-    let all = candidates.into_iter().enumerate();
-    all.filter(|(index, _)| makers.contains(index))
-        .map(|(_, candidate)| candidate)
-        .collect()
+}
+
+/// Plans to run `pick` for the claims that the maker has in the period.
+fn planned(pick: &Candidate, claimants: &Claimants<'_>, times: &HashMap<String, String>) -> PlannedMessage {
+    let identities: Vec<&String> = pick.identities().collect();
+    let (mut keys, own_keys): (Vec<String>, _) = pick
+        .call
+        .keys
+        .iter()
+        .cloned()
+        .partition(|key| identities.contains(&key));
+    keys.retain(|key| times.contains_key(key));
+    PlannedMessage {
+        message: pick.message.clone(),
+        keys,
+        own_keys,
+        first_run_at: pick.first_at.min(claimants.maker.first_at),
+        rerun_at: pick.call.rerun_at,
+    }
+}
+
+/// Whether a process has reported the message's source with this handler and an inbox.
+fn has_inbox(replicas: &Replicas, message: &Finished, handler: &str) -> bool {
+    let mut sources = replicas.processes.iter().flat_map(|process| &process.consumers);
+    sources.any(|source| {
+        let has_handler = source.handlers.iter().any(|own| own.consumer == handler);
+        source.name == message.source && source.has_inbox && has_handler
+    })
 }
 
 /// Returns the count that a message belongs to, if it must not run again.
 fn reason_to_leave_out<'l>(
     left_out: &'l mut LeftOut,
-    candidate: &Candidate,
+    claimants: &Claimants<'_>,
     rerun: &Rerun,
     times: &HashMap<String, String>,
     replicas: &Replicas,
 ) -> Option<&'l mut u64> {
-    let Candidate { message, call } = candidate;
+    let candidate = claimants.maker;
+    let Candidate { message, call, .. } = candidate;
     // A table of claims may round its times to seconds, and so date a rerun's own claim back into the period.
-    let is_rerun = call
-        .rerun_at
-        .is_some_and(|at| !rerun.takes_earlier_reruns || at >= rerun.period.end);
-    let mut sources = replicas.processes.iter().flat_map(|process| &process.consumers);
-    let has_inbox = sources.any(|source| {
-        let has_handler = source.handlers.iter().any(|handler| handler.consumer == rerun.handler);
-        source.name == message.source && source.has_inbox && has_handler
-    });
+    let mut reruns = claimants.all().filter_map(|one| one.call.rerun_at);
+    let is_rerun = reruns.any(|at| !rerun.takes_earlier_reruns || at >= rerun.period.end);
 
     if is_rerun {
         Some(&mut left_out.rerun_before)
@@ -292,7 +318,7 @@ fn reason_to_leave_out<'l>(
         Some(&mut left_out.business_keys)
     } else if candidate.has_business_key() && !call.keys.iter().all(|key| times.contains_key(key)) {
         Some(&mut left_out.without_claim)
-    } else if !has_inbox {
+    } else if !has_inbox(replicas, message, &rerun.handler) {
         Some(&mut left_out.without_inbox)
     } else {
         None
