@@ -206,7 +206,7 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
     let query = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
     let path = format!("/{}", visit.path.trim_start_matches(['/', '\\']));
     let wanted = if request.method == Method::POST && offered.is_none() {
-        // This was a change. Its selection is in the form, so its path alone would ask about all rows.
+        // This was a change. Its selection is in the form, so its path alone would select nothing.
         let list = LISTS.into_iter().find(|list| path.starts_with(list)).unwrap_or("/");
         visit.url_with(list, &Params::single("notice", "unchanged"))
     } else {

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use axum::http::StatusCode;
 use idem::operator::Applied;
 
 use crate::problem::Problem;
@@ -55,6 +56,24 @@ impl Params {
                 "Select at most {MOST_ROWS} rows, or use a filter."
             ))),
         }
+    }
+
+    /// Fails unless one of these fields selects rows, or the field `all` asks for all of them. A browser that goes back to a form's
+    /// address requests it without the form's fields.
+    pub(crate) fn require_selection(&self, names: &[&str]) -> Result<(), Problem> {
+        if self.get("all").is_some() || names.iter().any(|name| self.get(name).is_some()) {
+            return Ok(());
+        }
+        Err(Problem::new(
+            StatusCode::BAD_REQUEST,
+            "Nothing is selected",
+            "Nothing was changed. Go to the list, and select the rows there.",
+        ))
+    }
+
+    /// Returns a filter's fields for a link that means every row that matches, even if the filter is empty.
+    pub(crate) fn all_matching(&self) -> Self {
+        self.with("all", 1)
     }
 
     /// How many rows a page shows.

@@ -121,7 +121,7 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
     Some(match *path {
         ["handler"] => handler::show(app, visit).boxed(),
         ["message"] => message::show(app, visit).boxed(),
-        ["pause"] => async { overview::pause::ask(visit) }.boxed(),
+        ["pause"] => overview::pause::ask(app, visit).boxed(),
         ["message", "erase"] => message::erase::ask(app, visit).boxed(),
         ["message", "rerun"] => message::rerun::ask(app, visit).boxed(),
         ["letters"] => letters::list::show(app, visit).boxed(),

@@ -168,6 +168,7 @@ fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSta
                                 p.small {
                                     @if pause.handler.is_some() { "Paused by " } @else { "The whole source is paused by " }
                                     (name(&pause.who)) @if !pause.why.is_empty() { ": " (name(&pause.why)) }
+                                    @if pause.is_overtaken && pause.handler.is_some() { " (other handlers may overtake it)" }
                                 }
                             }
                         }

@@ -243,6 +243,7 @@ fn summary(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Html {
 /// message as `position:attempt`, so that `submit` can skip those that have changed since.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: InboxAction) -> Answer {
     visit.require_changes()?;
+    visit.params.require_selection(&FIELDS)?;
     let plan = app
         .actions(visit)
         .plan_inbox(action, &filter(app, &visit.params).await?, MOST)

@@ -33,7 +33,9 @@ fn handler_concern(replicas: &Replicas, pause: &Pause, handler: &String) -> Conc
         pause.who
     );
     let mut next_step = next_step(pause);
-    if !pause.is_overtaken && replicas.may_wait_for(handler) {
+    if pause.is_overtaken {
+        next_step = format!("{next_step} Other handlers may overtake them.");
+    } else if replicas.may_wait_for(handler) {
         next_step = format!(
             "{next_step} Other handlers wait for those with the same ordering key, unless you pause it with `--overtake`."
         );

@@ -124,7 +124,7 @@ async fn p20_a_replay_job_can_be_watched_and_stopped_behind_a_load_balancer() {
 
     // The outage keeps the letters marked until the stop.
     store.execute("UPDATE provider SET status = 503").await;
-    let started = site.post(&replay, &site.ask(&replay, 6).await).await;
+    let started = site.post(&replay, &site.ask(&format!("{replay}?all=1"), 6).await).await;
     let job = started.header("location");
     site.wait_for(job, "<dt>Still marked</dt><dd>6</dd>").await;
     for _ in 0..3 {

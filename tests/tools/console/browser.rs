@@ -59,6 +59,14 @@ impl Browser {
         self.client.back().await.unwrap();
     }
 
+    pub(crate) async fn reload(&self) {
+        self.client.refresh().await.unwrap();
+    }
+
+    pub(crate) async fn sign_out(&self) {
+        self.client.delete_all_cookies().await.unwrap();
+    }
+
     pub(crate) async fn resize(&self, width: u32, height: u32) {
         self.client.set_window_size(width, height).await.unwrap();
     }

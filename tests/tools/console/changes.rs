@@ -52,7 +52,7 @@ async fn a_drop_skips_dead_letters_that_changed_after_the_confirmation_page() {
     crate::until("the log", async || site.log().len() == 2).await;
     assert_eq!(site.log()[1], "token: dropped 2 dead letters (tried ids: 1, 3)");
 
-    let too_few = site.ask("/letters/drop", 2).await.replace("count=2", "count=1");
+    let too_few = site.ask("/letters/drop?all=1", 2).await.replace("count=2", "count=1");
     site.post("/letters/drop", &too_few)
         .await
         .has(409, &["More dead letters match"]);

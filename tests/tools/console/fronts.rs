@@ -106,7 +106,7 @@ async fn ask_console<'f>(site: &'f Site, change: Change<'_>) -> Question<'f> {
     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     let (path, query, fields) = match change {
         Change::Drop(state) => ("/letters/drop".to_owned(), format!("state={state}"), String::new()),
-        Change::ReplayAll => ("/letters/replay".to_owned(), String::new(), String::new()),
+        Change::ReplayAll => ("/letters/replay".to_owned(), "all=1".to_owned(), String::new()),
         Change::Replay(id) => ("/letters/replay".to_owned(), format!("id={id}"), String::new()),
         Change::Correct(id, payload) => (
             format!("/letters/{id}/correct"),
@@ -118,7 +118,7 @@ async fn ask_console<'f>(site: &'f Site, change: Change<'_>) -> Question<'f> {
             format!("as={}", answer.replace(' ', "+")),
             "&result=1".to_owned(),
         ),
-        Change::ResendAll => ("/outbox/resend".to_owned(), String::new(), String::new()),
+        Change::ResendAll => ("/outbox/resend".to_owned(), "all=1".to_owned(), String::new()),
         Change::Erase(key) => ("/message/erase".to_owned(), format!("id={key}"), String::new()),
         Change::Inbox(verb) => (format!("/inbox/{verb}"), "state=delayed".to_owned(), String::new()),
     };

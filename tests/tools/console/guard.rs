@@ -50,7 +50,7 @@ async fn the_token_is_exchanged_for_a_cookie_and_removed_from_the_url() {
     site.send("POST", "/outbox/retry", &[own], "").await.has(401, &[]);
     site.get("/outbox/retry").await.has(404, &[]);
     assert_eq!(site.log(), [""; 0]);
-    site.send("POST", "/outbox/retry", &[cookie, own], "")
+    site.send("POST", "/outbox/retry", &[cookie, own], "all=1")
         .await
         .has(303, &[]);
 }
@@ -165,7 +165,9 @@ async fn console_links_include_the_reverse_proxys_path_prefix() {
         ("null", "other.invalid", 403),
     ] {
         let headers = [BEARER, ("origin", origin), ("x-forwarded-host", public)];
-        set.send("POST", "/outbox/retry", &headers, "").await.has(status, &[]);
+        set.send("POST", "/outbox/retry", &headers, "all=1")
+            .await
+            .has(status, &[]);
     }
     let random = Site::serve(Console::new(&store.pool).router(Access::random_token().unwrap())).await;
     random

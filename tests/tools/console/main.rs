@@ -23,6 +23,7 @@ mod replicas;
 mod run;
 mod safety;
 mod scale;
+mod selections;
 mod service;
 mod sparing;
 mod store;

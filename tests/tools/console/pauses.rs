@@ -225,3 +225,20 @@ async fn p19_both_tools_say_that_other_handlers_will_wait_and_can_let_them_overt
     }
     assert!(!store.idem("pause --handler mail").done().contains(WARNING));
 }
+
+#[tokio::test]
+async fn changing_a_pause_starts_from_its_settings_which_both_tools_show() {
+    let store = Store::<Postgres>::new().await;
+    report(&store, "shop", &["orders"], Presence::Running).await;
+    store.idem("pause --handler mail --why bounces --overtake").done();
+
+    let site = Site::of(Console::new(&store.pool)).await;
+    let overview = site.wait_for("/", ">Change<").await;
+    let form = site.get(&overview.link("Change")).await;
+    form.has(200, &["name=\"overtake\" checked", "value=\"bounces\""]);
+    site.wait_for("/", "may overtake").await;
+    site.get("/handler?name=mail").await.has(200, &["may overtake"]);
+    for line in ["status", "status --handler mail"] {
+        has(&store.idem(line).stdout, &["may overtake"]);
+    }
+}

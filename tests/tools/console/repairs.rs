@@ -354,7 +354,7 @@ async fn a_drop_of_dead_letters_names_those_that_it_leaves_out() {
     }
     store.letters.replay(&Filter::all().ids([2])).await.unwrap();
     let console = Site::of(Console::new(&store.pool)).await;
-    let question = console.wait_for("/letters/drop", "Drop 2 dead letters?").await;
+    let question = console.wait_for("/letters/drop?all=1", "Drop 2 dead letters?").await;
     question.has(200, &["leaves out 1 dead letter marked for replay", ">#2<"]);
 }
 

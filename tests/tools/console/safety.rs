@@ -38,8 +38,10 @@ async fn fill(store: &Store<Sqlite>, name: &'static str, personal: &str) -> [Vec
         "/ /letters /letters/1 /letters/2 /effects /effects/{uncertain} /effects/{stranded} /outbox /outbox/1 \
          /outbox?state=sent /outbox/1?state=sent"
     );
-    let questions =
-        format!("/letters/drop /letters/replay /effects/{uncertain}/settle?as=done /outbox/drop /outbox/resend");
+    let questions = format!(
+        "/letters/drop?all=1 /letters/replay?all=1 /effects/{uncertain}/settle?as=done /outbox/drop?all=1 \
+         /outbox/resend?all=1"
+    );
     [pages, questions].map(|paths| paths.split(' ').map(str::to_owned).collect())
 }
 

@@ -17,11 +17,11 @@ use sqlx::{PgPool, Postgres};
 use crate::http::Site;
 
 const PAGES: &str = "/ /letters /letters?consumer=mail /letters?consumer=billing&group=group0-1 /letters?state=replay \
-    /letters?within=1 /letters?up_to=500000&after=490000 /letters/500001 /letters/500001/correct /letters/replay \
-    /letters/drop /letters/drop?consumer=shipping&group=group19-1 /effects /effects?status=uncertain \
+    /letters?within=1 /letters?up_to=500000&after=490000 /letters/500001 /letters/500001/correct /letters/replay?all=1 \
+    /letters/drop?all=1 /letters/drop?consumer=shipping&group=group19-1 /effects /effects?status=uncertain \
     /effects/00000000000000000000000100 /effects/00000000000000000000000100/settle?as=done /outbox /outbox?state=dead \
     /outbox?state=refused /outbox?state=waiting /outbox?state=later /outbox?state=sent /outbox?key=order-7 \
-    /outbox?topic=none /outbox?state=sent&key=order-7 /outbox/500000 /outbox/drop /outbox/resend \
+    /outbox?topic=none /outbox?state=sent&key=order-7 /outbox/500000 /outbox/drop?all=1 /outbox/resend?all=1 \
     /message?id=evt-01000000 /message?id=bad-77 /message?id=c4ca4238-a0b9-2382-0dcc-509a6f75849b";
 
 #[tokio::test]

@@ -63,7 +63,11 @@ fn write(out: &mut String, name: &str, status: &HandlerStatus) -> fmt::Result {
     }
     for pause in &status.pauses {
         let line = format!("paused on {} by {}: {}", pause.address.consumer, pause.who, pause.why);
-        writeln!(out, "{}", text::shown(line.trim_end_matches(": ")))?;
+        write!(out, "{}", text::shown(line.trim_end_matches(": ")))?;
+        if pause.is_overtaken && pause.handler.is_some() {
+            write!(out, " (other handlers may overtake it)")?;
+        }
+        writeln!(out)?;
     }
     schedules::write(out, &status.schedules)?;
 

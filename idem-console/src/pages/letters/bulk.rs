@@ -33,6 +33,8 @@ fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter
     let mut filter = filter::read(params, as_of)?;
     if let Some(ids) = params.ticked("id")? {
         filter = filter.ids(ids);
+    } else {
+        params.require_selection(&FIELDS)?;
     }
     Ok(if is_drop && params.get("state").is_none() {
         filter.unmarked()
@@ -68,7 +70,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
 
     // List a few as a sample. The form repeats the filter, and `seen` adds a snapshot of the planned dead letters.
     let letters = app.letters.list(&filter, FEW).await?;
-    let fields = visit.params.only(&[&FIELDS[..], &["id"]].concat());
+    let fields = visit.params.only(&[&FIELDS[..], &["id", "all"]].concat());
     let fields = fields.with("count", total).with("as_of", text::milliseconds(as_of));
     let label = format!(
         "{} {}",

@@ -84,8 +84,8 @@ fn may_replay(visit: &Visit) -> bool {
 
 fn all_that_match(visit: &Visit, fields: &Params) -> Html {
     html! {
-        @if visit.may_change() { a.button.danger href=(visit.url_with("/letters/drop", fields)) { "Drop all that match…" } }
-        @if may_replay(visit) { a.button.primary href=(visit.url_with("/letters/replay", fields)) { "Replay all that match…" } }
+        @if visit.may_change() { a.button.danger href=(visit.url_with("/letters/drop", &fields.all_matching())) { "Drop all that match…" } }
+        @if may_replay(visit) { a.button.primary href=(visit.url_with("/letters/replay", &fields.all_matching())) { "Replay all that match…" } }
     }
 }
 

@@ -19,7 +19,15 @@ use crate::visit::Visit;
 /// The most events that one confirmation covers. Its form lists each of them, so no other event is ever changed.
 const MOST: usize = 10_000;
 
+fn require_selection(visit: &Visit) -> Result<(), Problem> {
+    match visit.params.ticked("position")? {
+        Some(_) => Ok(()),
+        None => visit.params.require_selection(&FIELDS),
+    }
+}
+
 pub(crate) async fn retry<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    require_selection(visit)?;
     let filter = filter::read(&visit.params)?;
     let plan = app
         .actions(visit)
@@ -32,6 +40,7 @@ pub(crate) async fn retry<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 /// other is ever changed.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: EventAction) -> Answer {
     visit.require_changes()?;
+    require_selection(visit)?;
     let is_drop = action == EventAction::Drop;
 
     // Only the kept copies of sent events can be resent.

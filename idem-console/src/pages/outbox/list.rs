@@ -197,7 +197,7 @@ fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry],
                         }
                         button.small.danger[!is_sent] data-needs-ticks { (verb) " selected…" }
                         @if has_failed { button.small form="retry-all" { "Retry all" } }
-                        a.button.small.danger[!is_sent] href=(visit.url_with(path, fields)) { (verb) " all…" }
+                        a.button.small.danger[!is_sent] href=(visit.url_with(path, &fields.all_matching())) { (verb) " all…" }
                     }
                 }
             }

@@ -6,7 +6,7 @@ use idem::Backend;
 use idem::internal::HandlerSources;
 use idem::operator::Applied;
 use idem::operator::Disposition;
-use idem::replicas::{Address, PauseOptions, Replicas};
+use idem::replicas::{Address, Pause, PauseOptions, Replicas};
 use maud::{Html, html};
 
 use crate::app::App;
@@ -57,6 +57,14 @@ impl<'a> Target<'a> {
         }
     }
 
+    fn is_held_by(&self, pause: &Pause) -> bool {
+        let has_address = match self {
+            Self::Consumer(address, _) => pause.address == *address,
+            Self::Handler { service, .. } => pause.address.service == *service,
+        };
+        has_address && pause.handler.as_deref() == self.handler()
+    }
+
     fn name(&self) -> &str {
         match self {
             Self::Consumer(address, handler) => handler.unwrap_or(&address.consumer),
@@ -66,10 +74,12 @@ impl<'a> Target<'a> {
 }
 
 /// Shows the page that asks for confirmation and a reason, before a consumer or one of its handlers is paused on all
-/// replicas.
-pub(crate) fn ask(visit: &Visit) -> Answer {
+/// replicas. If it is paused already, the form has that pause's settings.
+pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     visit.require_changes()?;
     let target = Target::read(visit)?;
+    let replicas = Replicas::read(&app.pool).await?;
+    let pause = replicas.pauses.iter().find(|pause| target.is_held_by(pause));
     let title = html! { "Pause " (name(target.name())) "?" };
 
     let body = html! {
@@ -93,9 +103,9 @@ pub(crate) fn ask(visit: &Visit) -> Answer {
                             "same ordering key. Without an inbox, its messages wait as dead letters that are marked for "
                             "replay. If they are ordered, they block the whole source instead."
                         }
-                        p { label { input type="checkbox" name="overtake"; " Let other handlers overtake its messages" } }
+                        p { label { input type="checkbox" name="overtake" checked[pause.is_some_and(|pause| pause.is_overtaken)]; " Let other handlers overtake its messages" } }
                     }
-                    label.field { "Why?" input type="text" name="why" maxlength="120" required autofocus; }
+                    label.field { "Why?" input type="text" name="why" value=[pause.map(|pause| &pause.why)] maxlength="120" required autofocus; }
                 }
                 div.foot { a.button href=(visit.url("/")) { "Cancel" } button.primary { "Pause" } }
             }
