@@ -47,7 +47,7 @@ struct FinishedJson<'t> {
     payload_start: Option<Bytes<'t>>,
 }
 
-/// The exit code is `Code::No` if nothing is stored under the key.
+/// The exit code is `Code::No` if nothing is found.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, key: &str) -> Result<Report, Failure> {
     database.require_claims().await?;
     let trace = actions(database).trace(key).await.map_err(database.explain(RIGHTS))?;
@@ -62,7 +62,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, key: &str) -> Resu
     };
     let notes: String = trace.gaps.iter().map(action::note).collect();
     if trace.is_empty() {
-        terminal::note(format_args!("nothing is stored under `{}`{notes}", text::shown(key)));
+        terminal::note(format_args!("nothing was found under `{}`{notes}", text::shown(key)));
         return Ok(Report::new("", &document)?.code(Code::No));
     }
 
@@ -85,6 +85,8 @@ impl<'t> From<Step<'t>> for StepJson<'t> {
     fn from(step: Step<'t>) -> Self {
         let (kind, handler, message) = match step {
             Step::Sent(message) => ("sent", None, Some(&message.id)),
+            Step::Ignored(message) => ("ignored", None, Some(&message.id)),
+            Step::Cancelled(cancellation) => ("cancelled", None, Some(&cancellation.id)),
             Step::Call(message, call) => (call.outcome.name(), Some(&*call.handler), Some(&message.id)),
             Step::Effect(entry) => ("effect", Some(&*entry.consumer), Some(&entry.message)),
             Step::Attempts(attempts) => ("attempts", Some(&*attempts.consumer), None),
@@ -122,6 +124,8 @@ fn describe(step: Step<'_>) -> String {
     };
     match step {
         Step::Sent(message) => format!("{} was sent to {}", message.message_type, message.source),
+        Step::Ignored(message) => format!("{} was ignored", message.message_type),
+        Step::Cancelled(cancellation) => format!("{} was cancelled by {}", cancellation.message_type, cancellation.by),
         Step::Call(message, call) => match call.outcome {
             CallOutcome::Processed => format!("processed {}", message.message_type),
             CallOutcome::Skipped => format!("skipped {}, as a duplicate or an old version", message.message_type),

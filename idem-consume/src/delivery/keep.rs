@@ -31,7 +31,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                 message: &self.message.received,
                 key: self.message.key.as_deref().or(self.copy_key.as_deref()),
                 is_ignored,
-                sent: self.message.count.sent,
+                sent: Some(self.message.count.sent),
                 arrived,
                 calls: self.calls.iter().filter_map(HandlerCall::ended).collect(),
             });

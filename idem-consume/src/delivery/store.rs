@@ -59,7 +59,8 @@ pub(crate) struct Finished<'a> {
     /// The key that orders the message.
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) is_ignored: bool,
-    pub(crate) sent: SystemTime,
+    /// `None` for a payload that an operator has corrected.
+    pub(crate) sent: Option<SystemTime>,
     pub(crate) arrived: Instant,
     pub(crate) calls: Vec<EndedCall>,
 }

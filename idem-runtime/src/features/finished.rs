@@ -5,6 +5,8 @@
 
 pub(crate) mod call;
 #[cfg(all(feature = "effects", feature = "outbox"))]
+pub(crate) mod cancellation;
+#[cfg(all(feature = "effects", feature = "outbox"))]
 pub(crate) mod entry;
 #[cfg(feature = "outbox")]
 pub(crate) mod note;

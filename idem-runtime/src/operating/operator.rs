@@ -39,6 +39,7 @@ use crate::backend::syntax::one_of;
 #[cfg(all(feature = "effects", feature = "outbox"))]
 pub use crate::features::finished::{
     call::CallOutcome,
+    cancellation::Cancellation,
     entry::{Finished, FinishedCall},
 };
 pub use crate::features::history::entry::{Action, Record};

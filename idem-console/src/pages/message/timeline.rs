@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use idem::failures::{Attempts, Letter};
-use idem::operator::{CallOutcome, Claim, Finished, FinishedCall, Record, State, Trace};
+use idem::operator::{CallOutcome, Cancellation, Claim, Finished, FinishedCall, Record, State, Trace};
 use idem::replicas::Replicas;
 use idem::{effects, inbox, outbox};
 use maud::{Html, html};
@@ -34,6 +34,8 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Html 
     for (at, step) in steps(trace) {
         let item = match step {
             Step::Sent(message) => sent(visit, message),
+            Step::Ignored(message) => ignored(visit, message),
+            Step::Cancelled(cancellation) => cancelled(visit, cancellation),
             Step::Call(message, row) => call(visit, message, row, story),
             Step::Effect(entry) => effect(visit, entry),
             Step::Attempts(counter) => attempts(visit, counter, trace),
@@ -109,6 +111,24 @@ fn sent(visit: &Visit, message: &Finished) -> Item {
     }
 }
 
+fn ignored(visit: &Visit, message: &Finished) -> Item {
+    Item {
+        tone: Tone::Plain,
+        title: html! { (data(visit, &message.message_type, 200)) " was ignored" },
+        detail: html! { (message_link(visit, &message.id)) },
+    }
+}
+
+fn cancelled(visit: &Visit, cancellation: &Cancellation) -> Item {
+    Item {
+        tone: Tone::Plain,
+        title: html! {
+            strong { (data(visit, &cancellation.message_type, 200)) } " was cancelled by " (message_link(visit, &cancellation.by))
+        },
+        detail: html! { "Id " (message_link(visit, &cancellation.id)) },
+    }
+}
+
 fn call(visit: &Visit, message: &Finished, call: &FinishedCall, story: &Story) -> Item {
     let (tone, verb, reason) = match call.outcome {
         CallOutcome::Processed => (Tone::Good, " processed ", ""),
@@ -125,6 +145,9 @@ fn call(visit: &Visit, message: &Finished, call: &FinishedCall, story: &Story) -
                 @let fields = visit.params.only(&["id"]).with("handler", &call.handler).with("digest", &message.digest);
                 @let fields = fields.with("as_of", story.as_of);
                 " " a.button.small href=(visit.url_with("/message/rerun", &fields)) { "Rerun…" }
+            }
+            @if message.is_corrected && message.bytes.is_some() {
+                p { "Corrected to " code { (data(visit, &String::from_utf8_lossy(&message.payload_start), 500)) } }
             }
         },
     }

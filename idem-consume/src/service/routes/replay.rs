@@ -138,7 +138,7 @@ impl<DB: Backend> Routes<DB> {
             message,
             key: key.as_deref(),
             is_ignored: false,
-            sent: letter.letter().first_at,
+            sent: letter.original_payload().is_none().then_some(letter.letter().first_at),
             arrived: Instant::now(),
             calls: vec![call],
         };

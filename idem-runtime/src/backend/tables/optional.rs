@@ -98,6 +98,7 @@ pub const FINISHED_TABLE: SideTable = SideTable {
         ("source", Type::Name, OPTIONAL),
         // The next seven columns are not used in a handler's row.
         ("message_type", Type::Name, OPTIONAL),
+        // Null for a payload that an operator has corrected.
         ("sent_at", Type::Number, OPTIONAL),
         // A hash of `ordering_key`. Null if the message has none.
         ("key_hash", Type::Number, OPTIONAL),

@@ -36,6 +36,8 @@ pub struct Entry {
     /// Whether the call is known to be for an HTTP request. No broker redelivers those; only the client can repeat
     /// them.
     pub is_for_request: bool,
+    /// Whether the call was rejected, declined or undone, whatever has become of its message.
+    pub(crate) is_declined: bool,
 }
 
 impl Entry {
@@ -47,12 +49,12 @@ impl Entry {
 
     /// The columns that [`read`](Self::read) expects. The query selects the row's status after them.
     pub(crate) const COLUMNS: &str =
-        "effect_key, consumer, message_id, effect, request, result, error, first_at, fingerprint";
+        "effect_key, consumer, message_id, effect, request, result, error, first_at, fingerprint, state";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let key = EffectKey::read(row, 0)?;
         let effect = row.text(3)?;
-        let status = row.text(9)?;
+        let status = row.text(10)?;
         Ok(Self {
             key,
             consumer: row.text(1)?,
@@ -65,6 +67,7 @@ impl Entry {
             first_at: time_of(row.number(7)?),
             is_replaced: is_replaced(&effect),
             is_for_request: !Content::read(row.optional_text(8)?.as_deref()).origin.is_empty(),
+            is_declined: matches!(&*row.text(9)?, "rejected" | "declined"),
         })
     }
 }

@@ -278,10 +278,13 @@ impl Statements {
                 sql.now
             );
 
-            // Keep the old key in a row of its own, in case a late answer arrives for it.
+            // Keep the old key in a row of its own, in case a late answer arrives for it. That row takes over `first_at`.
             if *key != seen.key {
-                restart = format!("{restart}, first_at = {}", sql.now);
-                keep = format!("; {}", self.keep_replaced(seen, &mut values));
+                keep = format!(
+                    "; {}; UPDATE idem_effects SET first_at = {} WHERE {row} AND owner = {owner} AND token = {token}",
+                    self.keep_replaced(seen, &mut values),
+                    sql.now
+                );
             }
         }
         values.statement(format!(
@@ -305,13 +308,12 @@ impl Statements {
         format!(
             "INSERT INTO idem_effects (consumer, message_id, effect, day, state, generation, effect_key, request, error, \
                ends_at, seen_at, first_at) \
-             SELECT consumer, message_id, {}, day, 'declined', {}, '{key}', {}, {}, {now}, {now}, {now} - {} FROM idem_effects \
+             SELECT consumer, message_id, {}, day, 'declined', {}, '{key}', {}, {}, {now}, {now}, first_at FROM idem_effects \
              WHERE {row} AND owner = {owner} AND NOT EXISTS (SELECT 1 FROM idem_effects WHERE effect_key = '{key}')",
             sql.literal(&format!("{name} {}", old.key)),
             old.generation,
             values.text(&*old.request),
             values.text(error.map(String::as_str)),
-            old.age.as_millis(),
             key = old.key.replaced(),
             now = sql.now,
         )

@@ -33,6 +33,10 @@ pub struct Finished {
     pub key: Option<Vec<u8>>,
     /// When it was sent, or when it was kept if its sender's clock claims a later time.
     pub sent_at: SystemTime,
+    /// When it was first kept, by the database's clock.
+    pub kept_at: SystemTime,
+    /// Whether its payload is an operator's correction of a dead letter. Nobody has sent that, so `sent_at` is when it was kept.
+    pub is_corrected: bool,
     /// Whether its service has ignored it, and so kept it without its headers and payload.
     pub is_ignored: bool,
     /// The size of its headers and payload. `None` if it was ignored, or if those were too large to keep or have been erased.
@@ -159,13 +163,17 @@ fn read_outcome(stored: &str) -> Option<CallOutcome> {
 
 fn read_message(row: &dyn Row) -> sqlx::Result<Finished> {
     let key = row.optional_bytes(7)?.unwrap_or_default();
+    let kept_at = row.number(3)?;
+    let sent_at = row.optional_number(8)?;
     Ok(Finished {
         digest: row.text(0)?,
         source: row.text(4)?,
         id: row.text(2)?,
         message_type: row.text(5)?,
         key: row.optional_number(6)?.and(Some(key)),
-        sent_at: time_of(row.number(8)?.min(row.number(3)?)),
+        sent_at: time_of(sent_at.map_or(kept_at, |time| time.min(kept_at))),
+        kept_at: time_of(kept_at),
+        is_corrected: sent_at.is_none(),
         is_ignored: row.optional_number(15)?.is_none(),
         bytes: row.optional_number(9)?.map(i64::unsigned_abs),
         payload_start: row.optional_bytes(10)?.unwrap_or_default(),

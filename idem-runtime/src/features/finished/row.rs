@@ -10,10 +10,11 @@ use crate::backend::syntax::{Syntax, milliseconds};
 use crate::backend::tables::optional::FINISHED_TABLE;
 use crate::features::finished::call::{CallOutcome, EndedCall};
 use crate::features::finished::note::RerunNote;
-use crate::features::inbox::row::{NewRow, hash_of_key, shown};
+use crate::features::inbox::row::{NewRow, SENT_AT, hash_of_key, shown};
 use crate::features::inbox::wait::LONGEST;
 use crate::message::key::MAX_KEY_BYTES;
 use crate::protocol::letter::progress::{Headers, encode_headers};
+use crate::util::decode::exact_header;
 
 /// The layout of the rows that this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
@@ -42,8 +43,8 @@ pub struct NewMessage {
     pub headers: Headers,
     /// Its payload.
     pub payload: Vec<u8>,
-    /// When it was sent.
-    pub sent: SystemTime,
+    /// When it was sent or, if it was delayed, became due. `None` if an operator has corrected its payload, which nobody has sent.
+    pub sent: Option<SystemTime>,
     /// When it arrived, as the time since 1970 by a clock that never goes back.
     pub arrival: Duration,
     /// The calls that have ended.
@@ -137,6 +138,7 @@ impl NewMessage {
     }
 
     fn add_rows(mut self, rows: &mut BTreeMap<RowKey, Row>, release: &str) {
+        let sent_at = self.sent_at();
         if self.is_ignored {
             self.headers.clear();
             self.payload.clear();
@@ -165,7 +167,7 @@ impl NewMessage {
             digest,
             ..RowKey::default()
         };
-        rows.insert(key, self.into_own_row());
+        rows.insert(key, self.into_own_row(sent_at));
     }
 
     /// The headers are left out, because they may differ between the deliveries of one message.
@@ -184,12 +186,18 @@ impl NewMessage {
         hex::encode(&digest.finalize()[..16])
     }
 
-    fn into_own_row(self) -> Row {
+    fn sent_at(&self) -> Option<u128> {
+        let due = milliseconds(self.sent?);
+        let header = exact_header(&self.headers, SENT_AT).and_then(|time| str::from_utf8(time).ok()?.parse().ok());
+        Some(header.unwrap_or(due))
+    }
+
+    fn into_own_row(self, sent_at: Option<u128>) -> Row {
         let is_whole = self.bytes() <= NewRow::MAX_BYTES;
         let mut row = Row {
             source: Some(self.source),
             message_type: Some(shown(&self.message_type, 255)),
-            sent_at: Some(milliseconds(self.sent)),
+            sent_at,
             key_hash: self.key.as_deref().map(hash_of_key),
             is_whole: if self.is_ignored { None } else { Some(is_whole) },
             ..Row::default()

@@ -1,6 +1,6 @@
 //! Writes finished messages.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use sqlx::Pool;
 
@@ -46,7 +46,7 @@ impl<DB: Backend> FinishedMessages<DB> {
             is_ignored: false,
             headers: Vec::new(),
             payload: Vec::new(),
-            sent: SystemTime::now(),
+            sent: None,
             arrival: Duration::ZERO,
             calls: Vec::new(),
         };

@@ -25,6 +25,9 @@ pub(super) const VERSION: u32 = 1;
 /// The header that tells a job from an event and a webhook.
 pub const JOB: &str = "idem-job";
 
+/// The header that says when a delayed message was sent, in milliseconds since 1970. Its row's `sent_at` is when it becomes due.
+pub(crate) const SENT_AT: &str = "idem-sent-at";
+
 /// Returns a row's lane: the hash that rows share if they have to run one after the other. If two keys collide, they
 /// merely wait for each other.
 #[must_use]
@@ -115,7 +118,9 @@ impl NewRow {
         label("inbox", queue.to_owned())?;
         let row = event.0?.into_row(&label("id", id.to_owned())?)?;
         let not_before = row.not_before;
-        let mut message = Self::marked(queue, &Outgoing::from_row(row), mark);
+        let sent = not_before.map(|_| milliseconds(SystemTime::now()).to_string());
+        let sent = sent.as_deref().map(|time| (SENT_AT, time));
+        let mut message = Self::marked(queue, &Outgoing::from_row(row), &[mark, sent]);
         match not_before {
             Some(time) if message.lane.is_some() && time_of(time) <= SystemTime::now() => {
                 message.timing = Timing::DueTimer;
@@ -132,16 +137,17 @@ impl NewRow {
     /// A message for an event from the outbox.
     #[must_use]
     pub fn of_event(queue: &str, event: &Outgoing) -> Self {
+        let sent = event.not_before.map(|_| milliseconds(event.published_at()).to_string());
         Self {
             published_at: event.key().and(event.time()),
-            ..Self::marked(queue, event, None)
+            ..Self::marked(queue, event, &[sent.as_deref().map(|time| (SENT_AT, time))])
         }
     }
 
-    fn marked(queue: &str, event: &Outgoing, mark: Option<(&str, &str)>) -> Self {
+    fn marked(queue: &str, event: &Outgoing, marks: &[Option<(&str, &str)>]) -> Self {
         let headers: Headers = event
             .headers()
-            .chain(mark)
+            .chain(marks.iter().flatten().copied())
             .map(|(name, value)| (name.into(), value.into()))
             .collect();
         Self {

@@ -257,7 +257,7 @@ fn query(key: EffectKey, status: &str) -> String {
 /// each change raises, and `seen_at`, which a delivery sets when it only reads the result.
 fn read(row: &dyn Row) -> sqlx::Result<(Entry, String)> {
     let entry = Entry::read(row)?;
-    let seen = format!("{} {} {}", entry.status, row.number(10)?, row.number(11)?);
+    let seen = format!("{} {} {}", entry.status, row.number(11)?, row.number(12)?);
     Ok((entry, stamp(&[seen.as_bytes()])))
 }
 

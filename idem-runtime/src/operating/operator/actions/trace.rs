@@ -15,8 +15,9 @@ use crate::features::dead_letters::entry::Letter;
 use crate::features::dead_letters::filter::Filter as LetterFilter;
 use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, select};
 use crate::features::dead_letters::table::DeadLetters;
-use crate::features::effects::entry::Entry as Effect;
+use crate::features::effects::entry::{Entry as Effect, Status};
 use crate::features::effects::table::Ledger;
+use crate::features::finished::cancellation::Cancellation;
 use crate::features::finished::entry::Finished;
 use crate::features::finished::table::FinishedMessages;
 use crate::features::history::entry::{Action, Record};
@@ -24,6 +25,7 @@ use crate::features::inbox;
 use crate::features::inbox::row::lane;
 use crate::operating::operator::Operator;
 use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::search::Mentions;
 use crate::operating::operator::entry::{Claim, State};
 use crate::operating::operator::forms::{self, stored_forms};
 use crate::protocol::autonomous;
@@ -36,12 +38,19 @@ const MOST: u32 = 100;
 /// The most handlers' keys that are looked up. One message can have thousands of parts.
 const MOST_KEYS: u32 = 500;
 
+const OLDER_MESSAGES: &str = "Only the newest 10,000 rows of the inbox were searched for delayed messages with this ordering key. \
+    Search for an older one by its id.";
+const OLDER_LETTERS: &str =
+    "Only the newest 10,000 dead letters were searched for this ordering key, apart from those of kept messages.";
+
 /// Everything that is stored about the messages with one id or ordering key, or with one key of a handler.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Trace {
     /// The newest hundred of the messages that a service has kept.
     pub finished: Vec<Finished>,
+    /// The newest hundred of the delayed messages that handlers have cancelled.
+    pub cancellations: Vec<Cancellation>,
     /// The messages in the inbox, and the copies that wait there for a single handler.
     pub waiting: Vec<inbox::Entry>,
     /// The dead letters, including archived ones.
@@ -62,7 +71,7 @@ impl Trace {
     /// Whether nothing was found.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let messages = self.finished.len() + self.waiting.len() + self.letters.len();
+        let messages = self.finished.len() + self.cancellations.len() + self.waiting.len() + self.letters.len();
         messages + self.claims.len() + self.attempts.len() + self.effects.len() + self.records.len() == 0
     }
 }
@@ -137,8 +146,15 @@ impl<DB: Backend> Actions<DB> {
 
         // Find the messages first, because they say which keys their handlers have used.
         let mut trace = Trace::default();
-        self.trace_finished(&ordering_keys, &spellings, &mut trace).await?;
+        self.trace_finished(text, &ordering_keys, &spellings, &mut trace)
+            .await?;
         trace.waiting = self.waiting_with(text, &ordering_keys).await?;
+        if self.has_older_rows(&INBOX_TABLE).await? {
+            trace.gaps.push(OLDER_MESSAGES);
+        }
+        if self.has_older_rows(&LETTERS).await? {
+            trace.gaps.push(OLDER_LETTERS);
+        }
         let has_letters = self.exists(&LETTERS).await?;
         if has_letters {
             let ordered = LetterFilter::all().ids(self.newest_with_key(&LETTERS, &ordering_keys).await?);
@@ -154,6 +170,12 @@ impl<DB: Backend> Actions<DB> {
             trace
                 .effects
                 .retain(|effect| keys.has(&effect.consumer, &effect.message));
+            // The status `applied` only says that the effect's message has been processed.
+            for effect in &mut trace.effects {
+                if effect.is_declined && effect.status == Status::Applied {
+                    effect.status = Status::NotDone;
+                }
+            }
         } else {
             trace
                 .gaps
@@ -181,6 +203,7 @@ impl<DB: Backend> Actions<DB> {
 
     async fn trace_finished(
         &self,
+        id: &str,
         ordering_keys: &[String],
         spellings: &[String],
         trace: &mut Trace,
@@ -197,6 +220,7 @@ impl<DB: Backend> Actions<DB> {
             trace.gaps.push("Only the newest 100 finished messages are shown.");
         }
         trace.finished = table.read(&digests, Finished::PAYLOAD_BYTES).await?;
+        trace.cancellations = table.cancellations(ordering_keys, id, MOST).await?;
         Ok(())
     }
 
@@ -239,6 +263,18 @@ impl<DB: Backend> Actions<DB> {
         let conditions: Vec<String> = keys.iter().map(has_key).collect();
         self.newest(table, table.name, "id", &any_of(&conditions), &values)
             .await
+    }
+
+    /// Whether the table has rows that [`newest_with_key`](Self::newest_with_key) does not search.
+    async fn has_older_rows(&self, table: &SideTable) -> Result<bool, Error> {
+        let select = format!(
+            "SELECT id FROM {} ORDER BY id DESC LIMIT 1 OFFSET {}",
+            table.name,
+            Mentions::ROWS
+        );
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let found = autonomous::run_if_possible(&mut guard, table, select).await?;
+        Ok(found.is_some_and(|found| !found.rows.is_empty()))
     }
 
     async fn claims_with(&self, keys: &Keys) -> sqlx::Result<Vec<Claim>> {
