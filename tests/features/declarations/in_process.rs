@@ -52,6 +52,30 @@ async fn p21_declare_refuses_a_changed_key_in_a_program_that_has_no_service() {
 }
 
 #[tokio::test]
+async fn a_refused_change_needs_no_attention_once_its_version_has_started() {
+    let fixture = Fixture::<Sqlite>::new().await;
+    let pool = fixture.pool(1).await;
+    idem::migrate(&pool).await.unwrap();
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let waiting = async || Records::read(&pool).await.unwrap().changes.len();
+    let first = service(&[handler("book")]);
+    let changed = service(&[handler("book").with("key", "Json.id")]);
+    first.start(&pool).await.unwrap();
+    execute(
+        &pool,
+        "INSERT INTO processed_messages (consumer, message_id) VALUES ('book', '1')",
+    )
+    .await;
+
+    changed.start(&pool).await.unwrap_err();
+    first.start(&pool).await.unwrap();
+    assert_eq!(waiting().await, 1);
+    execute(&pool, "DELETE FROM processed_messages").await;
+    changed.start(&pool).await.unwrap();
+    assert_eq!(waiting().await, 0);
+}
+
+#[tokio::test]
 async fn p21_a_newly_added_retention_window_prunes_nothing_until_it_is_accepted() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(1).await;

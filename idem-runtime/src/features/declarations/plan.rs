@@ -109,6 +109,9 @@ pub(super) fn plan(
     for hazard in &hazards {
         decisions.decide(hazard, &comparison, stored, purpose);
     }
+    let mut own_changes: BTreeSet<String> = hazards.iter().map(|hazard| hazard.change.clone()).collect();
+    own_changes.extend(clashes.iter().map(|clash| clash.change.clone()));
+    own_changes.extend(prefixes.iter().map(NewPrefix::change));
     for clash in clashes {
         decisions.decide_clash(clash, &hazards, &comparison);
     }
@@ -160,10 +163,12 @@ pub(super) fn plan(
     lost_routes::record(program, stored, facts, &mut next);
     decisions.findings.extend(lost_routes::warnings(program, stored, facts));
 
-    // Forget changes that nobody accepted, once no program has tried them for a while.
+    // Forget a change that nobody accepted, once a worker has started with it, or no program has tried it for a while.
     let oldest = time_of(next.now) - KEEP_REFUSED;
-    next.changes
-        .retain(|_, change| change.accepted.is_some() || change.seen > oldest);
+    next.changes.retain(|name, change| {
+        let has_started = program.consumes && own_changes.contains(name);
+        change.accepted.is_some() || (change.seen > oldest && !has_started)
+    });
     StartPlan {
         next,
         verdict: Ok(without_repeats(decisions.findings)),
