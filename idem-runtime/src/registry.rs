@@ -70,7 +70,7 @@ pub struct Handler {
     /// Whether the handler has both `coalesce` and `allow_pool`.
     pub(crate) coalesces_with_pool: bool,
     pub(crate) allows_shared_consumer: bool,
-    /// The strings that are written in the expressions of its keys.
+    /// The strings that the expressions of its keys may end in.
     pub(crate) words_in_keys: &'static [&'static str],
     /// The attribute's optional arguments as they are written, for a service's report.
     #[doc(hidden)]

@@ -5,7 +5,7 @@
 
 use quote::ToTokens as _;
 use syn::punctuated::Punctuated;
-use syn::{Block, Expr, ExprCall, ExprLit, ExprMethodCall, Lit, Macro, Path, Stmt, Token};
+use syn::{Block, Expr, ExprCall, ExprLit, ExprMethodCall, Lit, LitStr, Macro, Path, Stmt, Token};
 
 use crate::args::Args;
 use crate::errors::Errors;
@@ -53,10 +53,33 @@ pub(crate) fn defaults(args: &Args) -> impl Iterator<Item = Expr> {
     find(args, Constant::Default)
 }
 
-/// Returns the strings that the keys themselves contain, such as the `"None"` in `(id, part.unwrap_or("None"))`.
+/// Returns the strings that the keys may end in, such as the `"None"` in `(id, part.unwrap_or("None"))`.
 pub(crate) fn own_words(args: &Args) -> Vec<String> {
-    let keys = args.keys().map(|(_, key)| strings(key.to_token_stream()));
-    keys.flatten().map(|word| word.value()).collect()
+    args.keys().flat_map(|(_, key)| last_words(key)).collect()
+}
+
+fn last_words(key: &Expr) -> Vec<String> {
+    let parts = varying_parts(unwrapped(key));
+    let last = match unwrapped(key) {
+        Expr::Tuple(tuple) => tuple.elems.last().unwrap_or(key),
+        _ => key,
+    };
+    let mut words = Vec::from_iter(strings(last.to_token_stream()).iter().map(LitStr::value));
+
+    // Formatting an `Option` with `{:?}` is a fallback too, provided that something else tells the messages apart.
+    let has_other_part = |template: &str| parts.len() > 1 || template.matches('{').count() > 1;
+    if words.iter().any(|word| word.ends_with("?}") && has_other_part(word)) {
+        words.push("None".to_owned());
+    }
+    words
+}
+
+/// Returns the parts of a tuple that are no constants.
+fn varying_parts(key: &Expr) -> Vec<&Expr> {
+    match key {
+        Expr::Tuple(tuple) => tuple.elems.iter().filter(|part| constant(part).is_none()).collect(),
+        _ => vec![key],
+    }
 }
 
 fn find(args: &Args, constant: Constant) -> impl Iterator<Item = Expr> {
@@ -69,9 +92,8 @@ fn fallback_in(key: &Expr) -> Option<Fallback> {
     let key = unwrapped(key);
     let constant = match key {
         Expr::Macro(call) => return fallback_in_format(&call.mac),
-        Expr::Tuple(tuple) => {
-            let varying = Vec::from_iter(tuple.elems.iter().filter(|part| constant(part).is_none()));
-            let [only] = varying[..] else { return None };
+        Expr::Tuple(_) => {
+            let [only] = varying_parts(key)[..] else { return None };
             return fallback_in(only);
         }
         Expr::MethodCall(call) => fallback_of_method(call)?,

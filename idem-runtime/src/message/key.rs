@@ -343,9 +343,10 @@ pub enum InvalidKey {
     /// The key or the business key is what producers send for a missing id, such as `null` or `undefined`, or has that as its last
     /// part, and an earlier message had it too. The two are probably different messages.
     ///
-    /// A word that stands in the attribute's own expression is allowed as a part, as in `key = (id, line.unwrap_or("None"))`.
+    /// A word that stands in the attribute's own expression only gets a warning, as in `key = (id, line.unwrap_or("None"))`. Write it
+    /// there too if it is a real value, such as the name of an enum's variant.
     #[error(
-        "the message's key has `{placeholder}`, which stands for a missing id, and an earlier message had the same key; have the producer give each message its own id, and send this one again"
+        "the message's key has `{placeholder}`, which stands for a missing id, and an earlier message had the same key; have the producer give each message its own id, and send this one again unless it is a redelivery"
     )]
     Placeholder {
         /// The word.

@@ -10,11 +10,13 @@ pub(crate) fn whole(key: &str) -> Option<&'static str> {
     word.or((key == "\"\"").then_some("\"\""))
 }
 
-/// Returns the placeholder that a key's stored form ends in: as the last part of a tuple, after a sender's name and a colon, or
-/// after an envelope's source and a space.
+/// Returns the placeholder that a key's stored form ends in: as the whole key, as the last part of a tuple,
+/// after a sender's name and a colon, or after an envelope's source and a space.
 pub(crate) fn last(key: &str) -> Option<&'static str> {
-    let starts = key.match_indices(['|', ':', ' ']).map(|(at, _)| at + 1);
-    starts.filter_map(|start| key.get(start..)).find_map(whole)
+    let part = key.rsplit('|').next()?;
+    // A source is a URI, which has no space of its own.
+    let ids = [Some(("", part)), part.rsplit_once(':'), part.split_once(' ')];
+    ids.into_iter().flatten().find_map(|(_, id)| whole(id))
 }
 
 /// Finds a placeholder in a key's stored form: the whole key, a part of a tuple, or an id after its sender's name. The nil
@@ -58,6 +60,7 @@ mod tests {
             ("stripe:None", Some("None")),
             ("/shop [object Object]", Some("[object Object]")),
             ("null|7", None),
+            ("the value is null", None),
             ("acme|annull", None),
             ("acme|", None),
         ] {

@@ -1,5 +1,6 @@
 //! Finds duplicates whose key is a placeholder such as `null`. Different messages then share the key, and all but the first
-//! would be lost. That is an error if the placeholder ends the key. An earlier part, such as a tenant, only gets a warning.
+//! would be lost. That is an error if the placeholder ends the key. An earlier part, such as a tenant, only gets a warning,
+//! and so does the key's own fallback.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -58,15 +59,15 @@ fn check_key(consumer: &str, key: &str) -> Result<(), InvalidKey> {
     Ok(())
 }
 
-/// Whether a handler of this consumer puts the word into its key itself: as a fallback, or by formatting an `Option` with `{:?}`.
+/// Whether a handler of this consumer ends its key in that word itself.
 fn is_meant(consumer: &str, placeholder: &str) -> bool {
     let own = handlers().filter(|handler| handler.consumer == consumer);
     let mut words = own.flat_map(|handler| handler.words_in_keys);
-    words.any(|word| word.contains(placeholder) || placeholder == "None" && word.contains("?}"))
+    words.any(|word| placeholder::last(word) == Some(placeholder))
 }
 
 fn warn(consumer: &str, key: &str) {
-    let Some(placeholder) = placeholder::find(key).filter(|placeholder| !is_meant(consumer, placeholder)) else {
+    let Some(placeholder) = placeholder::find(key) else {
         return;
     };
     if !may_warn(consumer) {

@@ -125,6 +125,27 @@ async fn import_line(#[tx] tx: &mut Conn, id: &str, line: Option<&str>) -> Resul
     Ok(run(tx, "SELECT 1").await?)
 }
 
+#[idempotent(key = format!("order:{id:?}"), consumer = "debug-id")]
+async fn debug_id(#[tx] tx: &mut Conn, id: Option<u8>) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[idempotent(key = ("annulled", format!("{plan:?}"), id), consumer = "other-words")]
+async fn other_words(#[tx] tx: &mut Conn, plan: u8, id: &str) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[tokio::test]
+async fn p18_only_a_fallback_beside_another_part_exempts_a_placeholder() {
+    let test = Test::new(1).await;
+    assert!(debug_id(&test.pool, None).await.unwrap().is_processed());
+    assert_placeholder(&debug_id(&test.pool, None).await.unwrap_err());
+    for id in ["null", "None"] {
+        assert!(other_words(&test.pool, 1, id).await.unwrap().is_processed());
+        assert_placeholder(&other_words(&test.pool, 1, id).await.unwrap_err());
+    }
+}
+
 #[tokio::test]
 async fn p18_a_keys_own_fallback_an_earlier_part_and_the_nil_uuid_still_make_duplicates() {
     let test = Test::new(1).await;
