@@ -223,7 +223,6 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
 
     match &signature.output {
         ReturnType::Default => errors.at(name, no_result("()")),
-        ReturnType::Type(_, ty) if let Some(value) = outcome_value(ty) => errors.at(ty, own_outcome(value)),
         ReturnType::Type(_, ty) if is_not_a_result(ty) => errors.at(ty, no_result(&text(ty))),
         ReturnType::Type(_, ty) => {
             if let Some(hidden) = find_impl_trait(ty) {
@@ -244,20 +243,19 @@ fn no_result(value: &str) -> String {
     )
 }
 
-/// Refuses a handler that wraps its own value in an `Outcome`. One that passes on the outcome of another handler is fine.
+/// Explains a handler that declares idem's `Outcome` in a way that cannot compile. Users have types and aliases of that name too.
 fn check_outcome(item: &ItemFn, errors: &mut Errors) {
-    let ReturnType::Type(_, result) = &item.sig.output else {
+    let (ReturnType::Type(_, result), Some(Stmt::Expr(last, None))) = (&item.sig.output, item.block.stmts.last())
+    else {
         return;
     };
-    let outcome = last_segment(result).and_then(|segment| generic_types(segment).next());
-    let Some(value) = outcome.and_then(outcome_value) else {
-        return;
+    let last = text(last);
+    let outcome = if last == "Ok(())" {
+        last_segment(result).and_then(|segment| generic_types(segment).next())
+    } else {
+        last.starts_with("Outcome::Processed").then_some(&**result)
     };
-    if let Some(Stmt::Expr(Expr::Call(last), None)) = item.block.stmts.last()
-        && text(&last.func) == "Ok"
-        && let returned = text(&last.args)
-        && (returned == "()" || returned.contains("Outcome::Processed"))
-    {
+    if let Some(value) = outcome.and_then(outcome_value) {
         errors.at(outcome, own_outcome(value));
     }
 }

@@ -9,18 +9,20 @@ use syn::{Block, Expr, ExprCall, ExprLit, ExprMethodCall, Lit, LitStr, Macro, Pa
 
 use crate::args::Args;
 use crate::errors::Errors;
-use crate::types::{is_capitalised, strings};
+use crate::types::{is_capitalised, strings, text};
 
 /// The methods that turn a value into another form of the same key.
-pub(super) const CONVERSIONS: [&str; 8] = [
+pub(super) const CONVERSIONS: [&str; 10] = [
     "as_bytes",
     "as_ref",
     "as_str",
     "clone",
     "into",
+    "to_lowercase",
     "to_owned",
     "to_string",
     "to_vec",
+    "trim",
 ];
 
 /// What the syntax shows about a constant.
@@ -43,7 +45,7 @@ pub(super) fn check(args: &Args, errors: &mut Errors) {
     for expression in find(args, Constant::NotEmpty) {
         errors.at(
             expression,
-            "all messages that lack an id get the same key from this fallback, so all but the first are lost; reject such a message before you call the handler, and use the id itself; messages that have an id keep their claims",
+            "all messages that lack an id get the same key from this fallback, so all but the first are lost; reject such a message before you call the handler, and remove only the fallback, which keeps the claims of the others; if the fallback stands for one real thing, apply it in the caller",
         );
     }
 }
@@ -94,11 +96,12 @@ fn fallback_in(key: &Expr) -> Option<Fallback> {
         Expr::Macro(call) => return fallback_in_format(&call.mac),
         Expr::Tuple(_) => {
             let [only] = varying_parts(key)[..] else { return None };
-            return fallback_in(only);
+            // Beside a constant, a word names one more thing of that kind, as in `("settings", tenant.unwrap_or("default"))`.
+            return fallback_in(only).filter(|_| strings(only.to_token_stream()).is_empty());
         }
         Expr::MethodCall(call) => fallback_of_method(call)?,
         Expr::Match(cases) => {
-            let is_none = |pattern: &syn::Pat| matches!(pattern, syn::Pat::Ident(name) if name.ident == "None");
+            let is_none = |pattern: &syn::Pat| ["None", "_"].contains(&text(pattern).as_str());
             constant(&cases.arms.iter().find(|arm| is_none(&arm.pat))?.body)?
         }
         Expr::If(branches) if matches!(*branches.cond, Expr::Let(_)) => constant(&branches.else_branch.as_ref()?.1)?,

@@ -3,7 +3,7 @@
 
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
-use syn::{Expr, ExprCall, ExprMethodCall, ExprPath, FnArg, Ident, Macro, Pat, Token, Type};
+use syn::{Expr, ExprCall, ExprField, ExprMethodCall, ExprPath, FnArg, Ident, Macro, Pat, Token, Type};
 
 use crate::args::Args;
 use crate::check::batch::Batch;
@@ -17,7 +17,7 @@ use crate::types::{bare, generic_types, last_segment, referent, text, vec_item};
 const OF_IDS: [&str; 5] = ["borrow", "deref", "into_iter", "to_be_bytes", "try_into"];
 
 /// The methods by which a message says what type it has.
-const KINDS: [&str; 3] = ["kind", "event_type", "message_type"];
+const KINDS: [&str; 6] = ["kind", "event_type", "message_type", "type_name", "topic", "subject"];
 
 pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, errors: &mut Errors) {
     let variables = generic_variables(handler, batch);
@@ -26,6 +26,8 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             variables: &variables,
             ids: Vec::new(),
             typed: Vec::new(),
+            has_other_id: false,
+            has_kind: false,
             type_name: None,
         };
         uses.visit_expr(expression);
@@ -36,8 +38,7 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             ));
             continue;
         }
-        let untyped = uses.ids.iter().find(|variable| !uses.typed.contains(&&variable.name));
-        if let Some(Variable { name, parameter }) = untyped
+        if let Some(Variable { name, parameter }) = uses.untyped()
             && !args.has("allow_shared_consumer")
         {
             let kind = match parameter {
@@ -112,15 +113,29 @@ fn wrapped(ty: &Type) -> Option<&Type> {
 /// A visitor that finds how a key uses the generic variables.
 struct Uses<'a> {
     variables: &'a [Variable],
-    /// The variables that the key asks for an id.
-    ids: Vec<&'a Variable>,
+    /// The variables that the key may ask for an id, each with the method.
+    ids: Vec<(&'a Variable, Ident)>,
     /// The names of those whose type is part of the key.
     typed: Vec<&'a Ident>,
+    /// Whether the key has an `id` that is not theirs, as in `(client.tenant(), event.id)`.
+    has_other_id: bool,
+    /// Whether the key has a variable that names the type, as in `(kind, entry.id())`.
+    has_kind: bool,
     /// A function such as `type_name`, if the key calls one.
     type_name: Option<String>,
 }
 
 impl<'a> Uses<'a> {
+    /// Returns a variable whose id is in the key without its type.
+    fn untyped(&self) -> Option<&'a Variable> {
+        let ids = self
+            .ids
+            .iter()
+            .filter(|(_, method)| method == "id" || !self.has_other_id);
+        let mut variables = ids.map(|(variable, _)| *variable);
+        variables.find(|variable| !self.has_kind && !self.typed.contains(&&variable.name))
+    }
+
     fn variable(&self, expression: &Expr) -> Option<&'a Variable> {
         let Expr::Path(path) = unwrapped(expression) else {
             return None;
@@ -136,16 +151,18 @@ impl<'a> Uses<'a> {
         if is_one_of(&KINDS) {
             self.typed.push(&variable.name);
         } else if !is_one_of(&CONVERSIONS) && !is_one_of(&OF_IDS) {
-            self.ids.push(variable);
+            self.ids.push((variable, method.clone()));
         }
     }
 }
 
 impl Visit<'_> for Uses<'_> {
-    /// Skips a method with arguments, as in `client.key_of(event)`. Its receiver is a helper, and not the message.
+    /// Skips a method with arguments, as in `client.key_of(event)`. Its receiver is a helper, and not the message. Also skips
+    /// one on a converted value, as in `id.as_ref().len()`, whose type is not generic.
     fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
         if let Some(variable) = self.variable(&call.receiver)
             && call.args.is_empty()
+            && !matches!(*call.receiver, Expr::MethodCall(_))
         {
             self.note_call(variable, &call.method);
         }
@@ -166,7 +183,14 @@ impl Visit<'_> for Uses<'_> {
         visit::visit_expr_call(self, call);
     }
 
+    fn visit_expr_field(&mut self, field: &ExprField) {
+        self.has_other_id |= text(&field.member) == "id";
+        visit::visit_expr_field(self, field);
+    }
+
     fn visit_expr_path(&mut self, path: &ExprPath) {
+        self.has_other_id |= path.path.is_ident("id");
+        self.has_kind |= KINDS.iter().any(|name| path.path.is_ident(name));
         let names: Vec<String> = path.path.segments.iter().map(|part| part.ident.to_string()).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         match names[..] {

@@ -16,6 +16,16 @@ const OF_MUTEXES: [&str; 5] = ["lock", "lock_owned", "lock_arc", "try_lock", "tr
 /// The methods of read-write locks. Those of files and sockets have the same names, but take arguments.
 const OF_READ_WRITE_LOCKS: [&str; 5] = ["write", "write_owned", "try_write", "read", "read_owned"];
 
+/// The methods that pass on a guard from a `Result`.
+const UNWRAPPING: [&str; 6] = [
+    "unwrap",
+    "unwrap_or_else",
+    "expect",
+    "map_err",
+    "context",
+    "with_context",
+];
+
 const IF_HARMLESS: &str = "if it guards no rows, add `allow_lock` to `#[idempotent(..)]`";
 
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
@@ -77,7 +87,7 @@ impl Finder<'_> {
             Expr::Await(awaited) => self.lock_call(&awaited.base),
             Expr::Try(tried) => self.lock_call(&tried.expr),
             Expr::MethodCall(call) if self.takes_lock(call) => Some(call),
-            Expr::MethodCall(call) if ["unwrap", "expect", "map_err"].iter().any(|name| call.method == name) => {
+            Expr::MethodCall(call) if UNWRAPPING.iter().any(|name| call.method == name) => {
                 self.lock_call(&call.receiver)
             }
             _ => None,
@@ -170,11 +180,12 @@ fn only_name(pattern: &Pat) -> Option<&Ident> {
 }
 
 /// Whether the call evidently keeps other deliveries out. A reader does not, and `file.write()?` is no lock's, since a lock's
-/// error holds its guard.
+/// error holds its guard. A bare `document.write()` may be either.
 fn is_exclusive(call: &ExprMethodCall, whole: &Expr) -> bool {
     let method = call.method.to_string();
     let is_fallible_write = method == "write" && matches!(whole, Expr::Try(_)) && !text(whole).contains("map_err");
-    !method.starts_with("read") && !is_fallible_write
+    let is_plain_write = method == "write" && matches!(whole, Expr::MethodCall(last) if last.method == "write");
+    !method.starts_with("read") && !is_fallible_write && !is_plain_write
 }
 
 fn is_standard_stream(receiver: &Expr) -> bool {

@@ -3,33 +3,40 @@
 use syn::{BinOp, Expr, Stmt};
 
 use crate::args::Args;
+use crate::check::fallbacks::CONVERSIONS;
 use crate::check::variables::is_place;
 use crate::errors::Errors;
 use crate::types::{is_capitalised, text};
 
+/// The signs that make a whole key look like a template.
+const ARITHMETIC: [&str; 8] = ["-", "/", "+", "*", "%", "|", "&", "^"];
+
+/// Those that do so in a fingerprint or a tuple, where a sum or a product is usually meant.
+const SEPARATORS: [&str; 2] = ["-", "/"];
+
 pub(super) fn check(args: &Args, errors: &mut Errors) {
     for (argument, expression) in args.keys() {
         let consequence = "messages which were already processed then count as new";
-        refuse(argument, expression, consequence, errors);
+        refuse(argument, expression, &ARITHMETIC, consequence, errors);
     }
     if let Some(expression) = &args.fingerprint {
         let consequence = "redeliveries of earlier messages then fail as different ones";
-        refuse("fingerprint", expression, consequence, errors);
+        refuse("fingerprint", expression, &SEPARATORS, consequence, errors);
     }
 }
 
 /// Reports the expression if it is a template, or else the templates among the parts of a tuple.
-fn refuse(argument: &str, expression: &Expr, consequence: &str, errors: &mut Errors) {
+fn refuse(argument: &str, expression: &Expr, signs: &[&str], consequence: &str, errors: &mut Errors) {
     if let Expr::Tuple(tuple) = expression {
         for part in &tuple.elems {
-            refuse(argument, part, consequence, errors);
+            refuse(argument, part, &SEPARATORS, consequence, errors);
         }
         return;
     }
 
     let mut chain = Chain::default();
     chain.add(expression);
-    if !chain.is_template() {
+    if !chain.is_template(signs) {
         return;
     }
     let tuple = chain.parts.join(", ");
@@ -58,8 +65,9 @@ struct Chain {
 impl Chain {
     /// Nobody puts braces around an operand of real arithmetic. Without them, only values with the same sign between them
     /// are taken for a template, because `a * 1000 + b` is a sound key.
-    fn is_template(&self) -> bool {
-        let has_one_sign = self.operators.windows(2).all(|pair| text(pair[0]) == text(pair[1]));
+    fn is_template(&self, signs: &[&str]) -> bool {
+        let is_only = |sign: &&str| self.operators.iter().all(|operator| text(operator) == *sign);
+        let has_one_sign = signs.iter().any(is_only);
         self.parts.len() > 1 && (self.has_braces || has_one_sign && !self.has_other_operand)
     }
 
@@ -79,6 +87,13 @@ impl Chain {
                 }
             }
             Expr::Path(path) if is_capitalised(&path.path) => self.has_other_operand = true,
+            // Such a value is a string, which `+` extends.
+            Expr::MethodCall(call) if CONVERSIONS.iter().any(|name| call.method == name) => {
+                self.has_other_operand = true
+            }
+            Expr::Call(call) if text(&call.func).ends_with("::from") && call.args.iter().all(is_place) => {
+                self.parts.push(code(expression));
+            }
             Expr::MethodCall(call) if call.args.is_empty() && is_place(&call.receiver) => {
                 self.parts.push(code(expression));
             }

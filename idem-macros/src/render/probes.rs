@@ -58,7 +58,8 @@ pub(super) fn fallbacks(args: &Args, batch: Option<&Batch>, runtime: &RuntimePat
 pub(super) fn publish_hint(handler: &Handler, transaction: &Transaction, runtime: &RuntimePath) -> Option<TokenStream> {
     let call = format!("{}.publish(", transaction.name()?);
     let body = text(&handler.item.block).replace(char::is_whitespace, "");
-    if !text(&transaction.ty).ends_with("Connection") || !body.contains(&call) {
+    // The import would shadow a `publish(&self, ..)` of the user's own, so a body has to mention `Event` too.
+    if !text(&transaction.ty).ends_with("Connection") || !body.contains(&call) || !body.contains("Event") {
         return None;
     }
     let private = runtime.path();

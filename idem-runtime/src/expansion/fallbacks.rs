@@ -57,7 +57,7 @@ impl Constant {
 #[diagnostic::on_unimplemented(
     message = "all messages that lack an id get the same key from this fallback, so all but the first are lost",
     label = "this falls back to the default of its type",
-    note = "reject such a message before you call the handler, and use the id itself; messages that have an id keep their claims"
+    note = "reject such a message before you call the handler, and remove only the fallback, which keeps the claims of the others; if the fallback stands for one real thing, apply it in the caller"
 )]
 pub trait IsEmpty {}
 

@@ -20,6 +20,11 @@ async fn other_sign(tx: &mut PgConnection, partition: i64, record: Record) -> sq
     Ok(())
 }
 
+#[idempotent(key = "i64::from(partition)-offset", consumer = "widened")]
+async fn widened(tx: &mut PgConnection, partition: i32, offset: i64) -> sqlx::Result<()> {
+    Ok(())
+}
+
 // Nothing below gets a message.
 
 #[idempotent(key = "(partition, offset)", consumer = "tuple")]

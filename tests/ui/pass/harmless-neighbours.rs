@@ -104,7 +104,7 @@ async fn cache(tx: &mut PgConnection, id: u64, seen: &Mutex<Vec<u64>>) -> sqlx::
 }
 
 trait Notify {
-    fn publish(&mut self, channel: &str) {}
+    fn publish(&self, channel: &str) {}
 }
 
 impl Notify for PgConnection {}
@@ -112,6 +112,47 @@ impl Notify for PgConnection {}
 #[idempotent(key = "id", consumer = "own_publish")]
 async fn own_publish(tx: &mut PgConnection, id: u64) -> sqlx::Result<()> {
     tx.publish("orders");
+    Ok(())
+}
+
+#[idempotent(key = "id.as_ref().to_uppercase()", consumer = "normalized")]
+async fn normalized(_: &mut PgConnection, id: impl AsRef<str>) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(kind, entry.id())", consumer = "kind_beside")]
+async fn kind_beside<T: Entry>(_: &mut PgConnection, kind: &str, entry: &T) -> sqlx::Result<()> {
+    Ok(())
+}
+
+trait Context {
+    fn tenant(&self) -> &str;
+}
+
+#[idempotent(key = "(context.tenant(), event.id)", consumer = "context")]
+async fn context(_: &mut PgConnection, context: &dyn Context, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "prefix.to_owned() + id", consumer = "joined")]
+async fn joined(_: &mut PgConnection, prefix: &str, id: &str) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(event.id, event.start + event.stride)", consumer = "sum")]
+async fn sum(_: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = ("settings", tenant.unwrap_or("default")), version = "version", consumer = "default_tenant")]
+async fn default_tenant(_: &mut PgConnection, tenant: Option<&str>, version: i64) -> sqlx::Result<()> {
+    Ok(())
+}
+
+type Outcome<T> = sqlx::Result<T>;
+
+#[idempotent(key = "id", consumer = "own_alias")]
+async fn own_alias(_: &mut PgConnection, id: u64) -> Outcome<()> {
     Ok(())
 }
 

@@ -9,8 +9,8 @@ async fn bare(_: &mut PgConnection, id: u32) -> Outcome<i64> {
 }
 
 #[idempotent(key = "id", consumer = "wrapped")]
-async fn wrapped(_: &mut PgConnection, id: u32) -> sqlx::Result<Outcome<i64>> {
-    Ok(Outcome::Processed(1))
+async fn wrapped(_: &mut PgConnection, id: u32) -> sqlx::Result<Outcome<()>> {
+    Ok(())
 }
 
 // Nothing below gets a message.
