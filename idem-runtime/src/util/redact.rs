@@ -36,13 +36,19 @@ pub fn redact(error: &str) -> Cow<'_, str> {
 }
 
 /// Appends what follows a URL's scheme. A user's name is cut with the password, because it may be a token itself.
-fn push_without_secrets(text: &mut String, url: &str) {
-    let (address, query) = url.split_at(url.find(['?', '#']).unwrap_or(url.len()));
-    let authority = address.split('/').next().unwrap_or_default();
-    match authority.rfind('@') {
-        Some(at) => text.extend([CUT, &address[at..]]),
-        None => text.push_str(address),
+fn push_without_secrets(text: &mut String, mut url: &str) {
+    let authority = url.split(['/', '?', '#']).next().unwrap_or_default();
+    // A password that was not encoded may contain those three characters. What follows its colon is then no port.
+    let is_port = |text: &str| text.ends_with(']') || text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_cut_short = !authority.contains('@') && authority.rsplit_once(':').is_some_and(|(_, last)| !is_port(last));
+    let with_password = if is_cut_short { url } else { authority };
+    if let Some(at) = with_password.rfind('@') {
+        text.push_str(CUT);
+        url = &url[at..];
     }
+
+    let (address, query) = url.split_at(url.find(['?', '#']).unwrap_or(url.len()));
+    text.push_str(address);
     if query.len() > 1 {
         text.extend([&query[..1], CUT]);
     } else {
@@ -66,6 +72,11 @@ mod tests {
                 r#"url: "postgres://…@db:5432/shop", then https://…@git.test#…."#,
             ),
             ("is https://a.test/users/@ann up?", "is https://a.test/users/@ann up?"),
+            ("amqp://ann:s3/c#r?t@mq/shop?a=1", "amqp://…@mq/shop?…"),
+            (
+                "http://[::1]:80/@ann http://[::1]/@ann",
+                "http://[::1]:80/@ann http://[::1]/@ann",
+            ),
             ("why? a=b ://", "why? a=b ://"),
         ] {
             assert_eq!(redact(error), logged);
