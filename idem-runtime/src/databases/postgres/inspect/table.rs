@@ -295,7 +295,8 @@ fn as_text(column: &str, kind: &str) -> String {
 
 /// Finds claims that such a cast has turned into hex. No delivery recognizes them.
 pub(super) async fn hex_claims(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
-    const IS_HEX: &str = r"consumer ~ E'^\\\\x([0-9a-f]{2})+$'";
+    // These statements have no backslash, because a log doubles it, and they would then find nothing.
+    const IS_HEX: &str = "starts_with(consumer, chr(92) || 'x') AND consumer ~ '^.x([0-9a-f]{2})+$'";
     let select = format!("SELECT consumer FROM ({CONSUMERS}) AS consumers WHERE {IS_HEX} LIMIT 1");
     let Some(consumer) = scalars::<String>(conn, &select, &[]).await?.pop() else {
         return Ok(());
@@ -303,7 +304,7 @@ pub(super) async fn hex_claims(conn: &mut PgConnection, findings: &mut Vec<Findi
 
     // Neither a key nor JSON can begin like that.
     let decoded = ["consumer", "message_id", "result"].map(|column| {
-        format!(r"CASE WHEN starts_with({column}, E'\\x') THEN convert_from({column}::bytea, 'UTF8') ELSE {column} END")
+        format!("CASE WHEN starts_with({column}, chr(92) || 'x') THEN convert_from({column}::bytea, 'UTF8') ELSE {column} END")
     });
     findings.push(Finding::error(
         "hex-claims",
