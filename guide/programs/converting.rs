@@ -164,13 +164,14 @@ macro_rules! copies_versions {
             let fixture = Fixture::<$database>::new().await;
             let pool = &fixture.pool(1).await;
             idem::migrate(pool).await?;
-            let balances = "CREATE TABLE balances (account bigint, version bigint); INSERT INTO balances VALUES (1, 5), (2, 5), (3, 5)";
+            let balances = "CREATE TABLE balances (account bigint, version bigint); INSERT INTO balances VALUES (1, 5), (2, 5), (3, 5), (4, 5);
+                INSERT INTO processed_messages (consumer, message_id) VALUES ('balances', '4')";
             sqlx::raw_sql(balances).execute(pool).await?;
             // During a rolling deploy, the handler has seen a late event and a new one.
             assert!(show(pool, 2, 3).await?.is_processed() && show(pool, 3, 6).await?.is_processed());
 
             sqlx::raw_sql(sqlx::AssertSqlSafe($statement)).execute(pool).await?;
-            for (account, late) in [(1, 4), (2, 4), (3, 5)] {
+            for (account, late) in [(1, 4), (2, 4), (3, 5), (4, 4)] {
                 assert_eq!(show(pool, account, late).await?, Outcome::Stale);
                 assert!(show(pool, account, 7).await?.is_processed());
             }
@@ -199,11 +200,11 @@ async fn a_copied_fingerprint_tells_a_redelivery_from_a_reused_key() -> anyhow::
     let fixture = Fixture::<sqlx::Postgres>::new().await;
     let pool = &fixture.pool(1).await;
     idem::migrate(pool).await?;
-    let payments = "CREATE TABLE payments (id text, amount bigint, currency text); INSERT INTO payments VALUES ('p1', 100, 'Kč')";
+    let payments = "CREATE TABLE payments (id text, amount bigint, currency text); INSERT INTO payments VALUES ('p|1', 100, 'Kč')";
     sqlx::raw_sql(payments).execute(pool).await?;
     sqlx::raw_sql(copy("Fingerprints")).execute(pool).await?;
-    assert!(pay(pool, "p1", 100, "Kč").await?.is_duplicate());
-    assert!(matches!(pay(pool, "p1", 999, "Kč").await, Err(idem::Error::Mismatch)));
+    assert!(pay(pool, "p|1", 100, "Kč").await?.is_duplicate());
+    assert!(matches!(pay(pool, "p|1", 999, "Kč").await, Err(idem::Error::Mismatch)));
     Ok(())
 }
 
