@@ -22,7 +22,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let back = (visit.url_with("/message", &visit.params.only(&["id"])), "Message");
     let plan = match app.actions(visit).plan_rerun(&rerun(visit)?).await {
         Err(ActionError::Refused(objection)) if objection.kind == ObjectionKind::Doubtful => {
-            return Ok(ask_which_payload(visit, back));
+            return Ok(ask_which_payload(visit, &back.0));
         }
         plan => plan?,
     };
@@ -39,11 +39,11 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(confirmation::ask(visit, &plan, question))
 }
 
-fn ask_which_payload(visit: &Visit, back: (String, &str)) -> Reply {
+fn ask_which_payload(visit: &Visit, back: &str) -> Reply {
     let link = |payload| visit.url_with("/message/rerun", &visit.params.only(&FIELDS).with("payload", payload));
     let body = html! {
         div.focus {
-            (heading(Some(back.clone()), &html! { "Which payload is to run again?" }, &html! {}))
+            (heading(Some((back.to_owned(), "Message")), &html! { "Which payload is to run again?" }, &html! {}))
             section.card {
                 div.pad.text {
                     p { strong { "This message has arrived with different payloads." } }
@@ -51,7 +51,7 @@ fn ask_which_payload(visit: &Visit, back: (String, &str)) -> Reply {
                         the handler's key." }
                 }
                 div.foot {
-                    a.button href=(back.0) { "Cancel" }
+                    a.button href=(back) { "Cancel" }
                     a.button href=(link("first")) { "The first payload" }
                     a.button href=(link("latest")) { "The latest payload" }
                 }

@@ -43,14 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_builds_of_one_size_have_different_hashes() {
+    fn two_builds_of_one_size_have_different_hashes() -> io::Result<()> {
         let path = std::env::temp_dir().join(format!("idem-build-{}", uuid::Uuid::now_v7()));
-        let hashes = ["bill 1000", "bill 0010", "bill 1000"].map(|code| {
-            std::fs::write(&path, code).unwrap();
-            hash_of_file(&path).unwrap()
-        });
-        std::fs::remove_file(path).unwrap();
+        let mut hashes = Vec::new();
+        for code in ["bill 1000", "bill 0010", "bill 1000"] {
+            std::fs::write(&path, code)?;
+            hashes.push(hash_of_file(&path)?);
+        }
         assert_ne!(hashes[0], hashes[1]);
         assert_eq!(hashes[0], hashes[2]);
+        std::fs::remove_file(path)
     }
 }

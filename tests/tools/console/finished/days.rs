@@ -6,7 +6,7 @@ use super::shop::{Shop, book};
 async fn p2_a_dropped_rerun_restores_a_claim_in_the_table_by_days() {
     let shop = Shop::new().await;
     shop.run(shop.keeping().on("paid", book), async || {
-        shop.finish("paid", ["m-1"], "").await
+        shop.finish("paid", ["m-1"], "").await;
     })
     .await;
     shop.idem("days create").await.done();

@@ -62,17 +62,17 @@ impl KeptMessages {
         kept.causes.extend(causes);
 
         // No index has the causation id, so this reads the whole table. What those events cause in turn may concern anybody.
-        let mut caused = BTreeSet::new();
+        let mut later = BTreeSet::new();
         for causes in kept.causes.chunks(BATCH) {
             let is_caused = is_caused_by(DB::SYNTAX, causes);
             let query = format!("SELECT digest FROM idem_finished WHERE is_whole = 1 AND {is_caused}");
-            caused.extend(select(pool, &query, |row| row.text(0)).await?);
+            later.extend(select(pool, &query, |row| row.text(0)).await?);
         }
         for digest in kept.digests() {
-            caused.remove(digest);
+            later.remove(digest);
         }
-        let caused = FinishedMessages::new(pool).read(&Vec::from_iter(caused), 0).await?;
-        kept.messages.extend(caused);
+        let later = FinishedMessages::new(pool).read(&Vec::from_iter(later), 0).await?;
+        kept.messages.extend(later);
         Ok(kept)
     }
 
