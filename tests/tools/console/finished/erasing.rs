@@ -447,3 +447,29 @@ async fn erasing_a_message_clears_its_finished_jobs_and_names_what_is_left() {
     shop.idem(&format!("erase {event} --yes")).await.done();
     assert_eq!(shop.count(PAYLOADS).await, 0);
 }
+
+#[idempotent(key = "name", consumer = "mailer", retain = "forever")]
+async fn plan_mail(tx: &mut Tx<Db>, Json(name): Json<String>, inbox: Inbox<Db>) -> anyhow::Result<()> {
+    let mail = Event::new("mail", &name);
+    Ok(inbox.send(tx, &format!("mail-{name}"), mail).await?)
+}
+
+#[tokio::test]
+async fn the_jobs_of_an_id_that_another_customers_message_shares_are_only_named() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("joined.*", plan_mail).on("mail", book);
+    shop.run(service, async || {
+        for name in ["cat", "dan"] {
+            let mut tx = idem::begin(&shop.pool).await.unwrap();
+            let event = Event::new(format!("joined.{name}"), &name).key(format!("customer-{name}"));
+            Inbox::new(&shop.pool, "shop").send(&mut tx, "7", event).await.unwrap();
+            tx.commit().await.unwrap();
+            shop.drain().await;
+        }
+    })
+    .await;
+
+    let erased = shop.json("erase customer-cat --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 1 }));
+    assert_eq!(erased["left"], json!(["mail-cat", "mail-dan"]));
+}

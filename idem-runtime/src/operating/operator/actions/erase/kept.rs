@@ -58,6 +58,9 @@ impl KeptMessages {
         };
         let mut causes = BTreeSet::from_iter(ids);
         causes.extend(kept.ids().map(str::to_owned));
+        for id in kept.shared_ids(pool, &causes).await? {
+            causes.remove(&id);
+        }
         causes.extend(kept.keys_as_causes(pool).await?);
         kept.causes.extend(causes);
 
@@ -85,6 +88,24 @@ impl KeptMessages {
             messages: self.messages.split_off(self.messages.len().saturating_sub(BATCH)),
             causes: self.causes.split_off(self.causes.len().saturating_sub(BATCH)),
         })
+    }
+
+    /// Returns those of the ids that another kept message has too. Nothing tells whose events and jobs name such an id as their
+    /// cause, so they are only named as left.
+    async fn shared_ids<DB: Backend>(&self, pool: &Pool<DB>, ids: &BTreeSet<String>) -> Result<Vec<String>, Error> {
+        let own: BTreeSet<&String> = self.digests().collect();
+        let ids: Vec<String> = ids.iter().cloned().collect();
+        let mut shared = Vec::new();
+        for some in ids.chunks(BATCH) {
+            let query = format!(
+                "SELECT message_id, digest FROM idem_finished WHERE {} AND is_whole = 1",
+                among("message_id", some)
+            );
+            let messages = select(pool, &query, |row| Ok((row.text(0)?, row.text(1)?))).await?;
+            let others = messages.into_iter().filter(|(_, digest)| !own.contains(digest));
+            shared.extend(others.map(|(id, _)| id));
+        }
+        Ok(shared)
     }
 
     /// Returns the handlers' keys for the messages that have no header `message-id`, because their events name that key as their
