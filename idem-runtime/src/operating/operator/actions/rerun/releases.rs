@@ -6,6 +6,7 @@ use crate::backend::Backend;
 use crate::backend::syntax::milliseconds;
 use crate::features::dead_letters::queries::select;
 use crate::features::finished::call::CallOutcome;
+use crate::features::finished::row::RERUN;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Objection, ObjectionKind, listed};
 use crate::operating::operator::actions::rerun::candidates::Claimants;
@@ -39,7 +40,7 @@ impl<DB: Backend> Actions<DB> {
         // Count the releases that have been rerun too. Otherwise a repeated command would take the good release for the only one.
         let rerun_before = format!(
             "SELECT DISTINCT source FROM idem_finished WHERE handler = {} AND kept_at >= {} AND kept_at < {} \
-               AND outcome = '{}' AND rerun_at IS NOT NULL",
+               AND (outcome = '{}' OR outcome LIKE '{RERUN}%') AND rerun_at IS NOT NULL",
             DB::SYNTAX.literal(&rerun.handler),
             milliseconds(rerun.period.start),
             milliseconds(rerun.period.end),
