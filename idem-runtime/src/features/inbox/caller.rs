@@ -3,6 +3,8 @@
 //! A rerun repeats a handler's sends, and would bring back a deadline that a later message has cancelled. So in a service that keeps
 //! finished messages, each cancellation adds a row to `idem_finished`, in the handler's transaction. It does so even if there was
 //! nothing to cancel, because a bad release may have failed to send the deadline.
+//!
+//! A rerun repeats a handler's cancellations too, and those spare a deadline that a later message has sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,11 +41,13 @@ pub struct Caller {
     pub first_run_at: Option<i64>,
 }
 
-/// What the record of a cancellation says about the message that was removed.
+/// What a cancellation has to know about the message that it removes.
 #[derive(Default)]
 pub(super) struct Removed {
     topic: String,
     key_hash: Option<i64>,
+    /// The id of the message whose handler has sent it.
+    cause: Option<String>,
 }
 
 impl Removed {
@@ -57,6 +61,7 @@ impl Removed {
         Ok(Some(Self {
             topic: row.text(0)?,
             key_hash: exact_header(&headers, EVENT_KEY).map(hash_of_key),
+            cause: exact_header(&headers, CAUSATION_ID).map(|id| String::from_utf8_lossy(id).into_owned()),
         }))
     }
 }
@@ -67,6 +72,25 @@ impl Caller {
         if let Ok(draft) = &mut job.0 {
             draft.or_header(CAUSATION_ID, Some(&from_key(&self.message_id)));
         }
+    }
+
+    /// Whether this is a rerun, and a message that was first kept after this one has sent the `waiting` one.
+    pub(super) async fn precedes_sender<DB: Backend>(
+        &self,
+        conn: &mut DB::Connection,
+        waiting: Option<&Removed>,
+    ) -> sqlx::Result<bool> {
+        let (Some(_), Some(sender)) = (self.first_run_at, waiting.and_then(|waiting| waiting.cause.as_ref())) else {
+            return Ok(false);
+        };
+        let first_kept = |id: &str| {
+            let id = DB::SYNTAX.literal(&shown(id, MAX_KEY_BYTES));
+            format!("(SELECT min(kept_at) FROM idem_finished WHERE message_id = {id} AND is_whole IS NOT NULL)")
+        };
+        let select = format!("SELECT {} - {}", first_kept(sender), first_kept(&self.message_id));
+        let row = DB::query(conn, select).await?.rows.pop();
+        let later_by = row.ok_or(sqlx::Error::RowNotFound)?.optional_number(0)?;
+        Ok(later_by.is_some_and(|time| time > 0))
     }
 
     /// Records that the message has cancelled this id, which had the `removed` message if any.

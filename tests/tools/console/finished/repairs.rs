@@ -370,3 +370,45 @@ async fn p19_a_rerun_does_not_send_a_deadline_that_another_message_has_since_can
     })
     .await;
 }
+
+#[tokio::test]
+async fn p19_a_rerun_does_not_cancel_a_deadline_that_a_later_message_has_sent() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("placed", set_deadline).on("paid", cancel_deadline);
+    shop.run(service.on("expired", book), async || {
+        for (number, kind) in ["paid", "placed", "paid", "placed"].into_iter().enumerate() {
+            shop.send(kind, [format!("order/{number}")], "order").await;
+            wait_for_due_messages(&shop).await;
+            let kept = format!("idem_finished WHERE message_id = 'order/{number}' AND outcome = ''");
+            until("the kept message", async || shop.count(&kept).await == 1).await;
+            shop.now().await;
+        }
+        for (handler, id) in [("payments", "order/0"), ("deadlines", "order/1")] {
+            assert_eq!(
+                shop.json(&format!("rerun {handler} --id {id} --yes")).await["queued"],
+                1
+            );
+            wait_for_due_messages(&shop).await;
+            assert_eq!(shop.count("idem_inbox WHERE message_id = 'expire-order'").await, 1);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn p13_the_good_release_of_an_earlier_rerun_is_not_taken_for_the_only_one() {
+    let shop = shop_after_a_rolling_deploy().await;
+    let since = shop.now().await;
+    for (version, id) in [("worse", "m-3"), ("fixed", "m-4")] {
+        shop.run(shop.keeping().on("paid", ship).version(version), async || {
+            shop.idem(&format!("rerun shipping --id {id} --yes")).await.done();
+            shop.drain().await;
+        })
+        .await;
+    }
+
+    let rerun = format!("rerun shipping --since {since} --until {} --yes", shop.now().await);
+    let worse = release_of(&shop, "m-3").await.replace("bad", "worse");
+    assert_eq!(shop.json(&format!("{rerun} --release {worse}")).await["queued"], 1);
+    shop.idem(&rerun).await.fails(1, &["`worse+", "`fixed+"]);
+}

@@ -190,7 +190,9 @@ impl RerunPlan {
         let stored = |time| i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
         let keys = planned.keys.iter().chain(&planned.own_keys);
         let claims: Vec<RemovedClaim> = keys.filter_map(|key| removed.get(key)).flatten().cloned().collect();
-        let times = claims.iter().map(|claim| claim.processed_at);
+        // A user's own table may have whole seconds. An earlier cancellation in that second must not count as a later one.
+        let at_the_latest = |time: i64| if time % 1000 == 0 { time + 999 } else { time };
+        let times = claims.iter().map(|claim| at_the_latest(claim.processed_at));
         RerunNote {
             handler: self.handler.clone(),
             digest: planned.message.digest.clone(),
