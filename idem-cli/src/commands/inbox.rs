@@ -18,7 +18,8 @@ use crate::failure::Failure;
 use crate::report::Report;
 use crate::text::{self, Align};
 
-const RIGHTS: &str = "SELECT on idem_inbox, and UPDATE and DELETE to change it";
+const RIGHTS: &str = "SELECT on idem_inbox, and UPDATE and DELETE to change it. Dropping a rerun also takes SELECT, INSERT and UPDATE on the \
+                      claims, and SELECT and UPDATE on idem_finished";
 
 #[derive(serde::Serialize)]
 struct ChangeDocument {

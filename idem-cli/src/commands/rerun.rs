@@ -129,7 +129,9 @@ fn notes(plan: &RerunPlan, args: &RerunArgs) -> String {
         notes.push("`--business` includes the messages with a business key, and removes those claims too".to_owned());
     }
     if plan.left_out.rerun_before > 0 && !has_fixed_end(args) {
-        notes.push("to rerun messages a second time, give --until as a time, and not as `now` or an age".to_owned());
+        notes.push(
+            "to rerun messages a second time, give --until with a time, which cannot be `now` or an age".to_owned(),
+        );
     }
     if let Some(oldest) = plan.kept_since {
         let oldest = text::time(&text::rfc3339(oldest));
