@@ -5,7 +5,7 @@ use clap::{Args, ValueEnum};
 use super::time::{Moment, moment};
 
 #[derive(Debug, Args)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RerunArgs {
     /// The handler's name, as in `consumer = "billing"`
     pub(crate) handler: String,

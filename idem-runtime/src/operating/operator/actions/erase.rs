@@ -168,7 +168,7 @@ impl<DB: Backend> Actions<DB> {
 
         // Count the rows that the erasure would change in each table.
         let mut found = Vec::new();
-        let mut matched = HashSet::new();
+        let mut with_data = HashSet::new();
         for place in &search.places {
             let Some(row) = bound::query(&self.pool, &place.count::<DB>(&keys)).await?.rows.pop() else {
                 continue;
@@ -177,12 +177,12 @@ impl<DB: Backend> Actions<DB> {
             add_rows(&mut found, place.kind, count(0)?.unsigned_abs());
             for (column, key) in (1..).zip(&keys) {
                 if count(column)? > 0 {
-                    matched.insert(*key);
+                    with_data.insert(*key);
                 }
             }
         }
 
-        let unmatched = keys.iter().filter(|key| !matched.contains(*key));
+        let unmatched = keys.iter().filter(|key| !with_data.contains(*key));
         let unmatched = unmatched.map(|key| (*key).to_owned()).collect();
         let subjects = keys.iter().map(|key| Subject::message(consumer, key)).collect();
         Ok(ErasurePlan {
