@@ -223,6 +223,7 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
 
     match &signature.output {
         ReturnType::Default => errors.at(name, no_result("()")),
+        ReturnType::Type(_, ty) if let Some(value) = outcome_value(ty) => errors.at(ty, own_outcome(value)),
         ReturnType::Type(_, ty) if is_not_a_result(ty) => errors.at(ty, no_result(&text(ty))),
         ReturnType::Type(_, ty) => {
             if let Some(hidden) = find_impl_trait(ty) {
@@ -243,19 +244,15 @@ fn no_result(value: &str) -> String {
     )
 }
 
-/// Explains a handler that declares idem's `Outcome` in a way that cannot compile. Users have types and aliases of that name too.
+/// Explains a handler that declares a `Result<Outcome<_>, _>`, but ends in `Ok(())`. With any other value, it may be right.
 fn check_outcome(item: &ItemFn, errors: &mut Errors) {
-    let (ReturnType::Type(_, result), Some(Stmt::Expr(last, None))) = (&item.sig.output, item.block.stmts.last())
-    else {
+    let ReturnType::Type(_, result) = &item.sig.output else {
         return;
     };
-    let last = text(last);
-    let outcome = if last == "Ok(())" {
-        last_segment(result).and_then(|segment| generic_types(segment).next())
-    } else {
-        last.starts_with("Outcome::Processed").then_some(&**result)
-    };
-    if let Some(value) = outcome.and_then(outcome_value) {
+    let outcome = last_segment(result).and_then(|segment| generic_types(segment).next());
+    if let Some(value) = outcome.and_then(outcome_value)
+        && item.block.stmts.last().is_some_and(|last| text(last) == "Ok(())")
+    {
         errors.at(outcome, own_outcome(value));
     }
 }

@@ -149,11 +149,14 @@ async fn default_tenant(_: &mut PgConnection, tenant: Option<&str>, version: i64
     Ok(())
 }
 
-type Outcome<T> = sqlx::Result<T>;
+enum Outcome<T> {
+    Processed(T),
+    Rejected,
+}
 
-#[idempotent(key = "id", consumer = "own_alias")]
-async fn own_alias(_: &mut PgConnection, id: u64) -> Outcome<()> {
-    Ok(())
+#[idempotent(key = "id", consumer = "own_outcome")]
+async fn own_outcome(_: &mut PgConnection, id: u64) -> sqlx::Result<Outcome<u64>> {
+    Ok(Outcome::Processed(id))
 }
 
 fn main() {}
