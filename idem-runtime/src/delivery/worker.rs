@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sqlx::pool::PoolConnection;
-use sqlx::{Connection as _, Pool};
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
@@ -18,7 +18,7 @@ use crate::protocol::received::PoolSource;
 use crate::protocol::request::Request;
 use crate::protocol::source::{Cached, Connecting, EffectSource, Source};
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::{nesting, timeout};
+use crate::util::sqlx_internals::{Sqlx, nesting, timeout};
 
 /// Keeps one connection of a pool for a loop of deliveries, and replaces it when it breaks. Pass `&mut worker` where
 /// you would pass `&pool`, with one worker for each task.
@@ -115,7 +115,7 @@ impl<DB: Backend> Worker<DB> {
             return None;
         }
         if used.elapsed() > IDLE && self.pool.options().get_test_before_acquire() {
-            let ping = timeout(self.pool.options().get_acquire_timeout(), erased(conn.ping()));
+            let ping = timeout(self.pool.options().get_acquire_timeout(), Sqlx::<DB>::ping(&mut conn));
             ping.await.ok()?.ok()?;
         }
         Some(conn)

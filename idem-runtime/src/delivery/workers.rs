@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
@@ -316,14 +317,15 @@ impl<DB: Backend> WorkersState<DB> {
         self.end_streak(&mut tenure);
         let session = tenure.session;
         let shared = Arc::clone(self);
-        drop(spawn(timeout(2 * SILENCE, async move {
+        let returning = timeout(2 * SILENCE, async move {
             let restoring = guard.run(|conn| async move {
                 let is_same_session = DB::restore_session(conn, &session).await.map_err(Error::at_begin)?;
                 shared.may_prepare.fetch_and(is_same_session, Relaxed);
                 stop_pipelining::<DB>(conn).await
             });
             restoring.await.ok();
-        })));
+        });
+        drop(spawn(erased(returning.map(drop))));
     }
 }
 

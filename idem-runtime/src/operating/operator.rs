@@ -70,6 +70,7 @@ pub use crate::operating::{
 pub use crate::util::codes::refusal::Refusal;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::erased::erased;
+use crate::util::sqlx_internals::Sqlx;
 
 /// The SQL condition that a claim's message was dead-lettered. Such a claim has a tombstone, a marker that starts with
 /// `!`, in its `result` column. No handler's stored value starts with `!`.
@@ -349,7 +350,7 @@ impl<DB: Backend> Operator<DB> {
     }
 
     async fn rows(&self, select: &str) -> sqlx::Result<Vec<Box<dyn Row>>> {
-        let mut conn = erased(self.pool.acquire()).await?;
+        let mut conn = Sqlx::acquire(&self.pool).await?;
         Ok(DB::query(&mut conn, Script::read(select)).await?.rows)
     }
 

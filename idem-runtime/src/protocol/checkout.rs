@@ -16,7 +16,7 @@ use crate::backend::transactions::commit_nothing;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::{return_to_pool, spawn, timeout};
+use crate::util::sqlx_internals::{Sqlx, return_to_pool, spawn, timeout};
 
 /// A connection that has not answered for this long may have gone silent.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnecti
 
 entry! {
     fn ask<DB: Backend>(pool: &Pool<DB>) -> BoxFuture<'static, sqlx::Result<PoolConnection<DB>>> {
-        erased(pool.acquire())
+        Sqlx::acquire(pool)
     }
 }
 
@@ -49,7 +49,7 @@ entry! {
 /// connection would occupy its slot in the pool forever.
 pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
     if DB::CLOSES {
-        drop(spawn(give_back(connection)));
+        drop(spawn(erased(give_back(connection))));
     }
 }
 
@@ -60,11 +60,12 @@ pub(crate) fn release_committed<DB: Backend>(connection: PoolConnection<DB>) {
         connection,
         is_armed: true,
     };
-    drop(spawn(timeout(2 * SILENCE, async move {
+    let returning = timeout(2 * SILENCE, async move {
         commit_nothing::<DB>(&mut guard.connection).await;
         guard.disarm();
         return_to_pool(&mut guard.connection).await;
-    })));
+    });
+    drop(spawn(erased(returning.map(drop))));
 }
 
 /// Keeps a connection from returning to its pool if its task is dropped half-way.

@@ -9,14 +9,14 @@
 use std::time::Instant;
 
 use sqlx::pool::PoolConnection;
-use sqlx::{Connection as _, Pool};
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::probe::{Interruption, Session};
 use crate::protocol::checkout::SILENCE;
 use crate::protocol::unanswered;
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::{spawn, timeout};
+use crate::util::sqlx_internals::{Sqlx, spawn, timeout};
 
 /// Closes a connection on which a statement may be running, and ends that statement if there is an `interruption`.
 /// `since` is when the connection was taken from the pool. `permits` are kept for as long as it stays open.
@@ -46,8 +46,8 @@ pub(crate) fn close<DB: Backend>(
 
 /// Connects outside the pool, which may have no connection to spare.
 async fn kill<DB: Backend>(pool: &Pool<DB>, session: &Session, since: Instant) -> sqlx::Result<bool> {
-    let mut conn = erased(DB::Connection::connect_with(&pool.connect_options())).await?;
+    let mut conn = Sqlx::<DB>::connect_with(&pool.connect_options()).await?;
     let killed = DB::kill(&mut conn, session, since.elapsed()).await;
-    erased(conn.close()).await.ok();
+    Sqlx::<DB>::close(conn).await.ok();
     killed
 }

@@ -22,14 +22,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::{BoxFuture, select};
 use parking_lot::Mutex;
 use sqlx::pool::PoolConnection;
-use sqlx::{Connection as _, Pool};
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
 use crate::backend::probe::LOCK_WAIT;
 use crate::protocol::checkout::SILENCE;
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::{sleep, spawn, timeout};
+use crate::util::sqlx_internals::{Sqlx, sleep, spawn, timeout};
 
 /// The server is only asked about its sessions once a connection has been out of its pool for this long. An ordinary
 /// cancellation gets its answer sooner, and so costs no second connection.
@@ -74,7 +74,7 @@ pub(crate) fn close<DB: Backend>(
     }
     drop(spawn(erased(async move {
         // A ping returns once the statements before it have ended, or the connection has failed.
-        let ping = erased(connection.ping());
+        let ping = Sqlx::<DB>::ping(&mut connection);
         let answered = select(ping, pool.close_event());
         let counted = async {
             sleep(LONG_WAIT.saturating_sub(since.elapsed())).await;
@@ -105,9 +105,9 @@ async fn cancel_lock_waits<DB: Backend>(pool: Pool<DB>) {
         return;
     };
     let cancelled = async {
-        let mut conn = DB::Connection::connect_with(&pool.connect_options()).await?;
+        let mut conn = Sqlx::<DB>::connect_with(&pool.connect_options()).await?;
         DB::query(&mut conn, cancel).await?;
-        conn.close().await
+        Sqlx::<DB>::close(conn).await
     };
     timeout(MOST_PATIENCE, erased(cancelled)).await.ok();
     sleep(INTERVAL).await;
@@ -159,13 +159,13 @@ async fn count_stuck<DB: Backend>(pool: &Pool<DB>, age: Duration, patience: Dura
 
     // A server that takes no connection is gone or full, so closing a connection does not add a session.
     let options = pool.connect_options();
-    let Ok(Ok(mut conn)) = timeout(SILENCE, erased(DB::Connection::connect_with(&options))).await else {
+    let Ok(Ok(mut conn)) = timeout(SILENCE, Sqlx::<DB>::connect_with(&options)).await else {
         return Stuck::Sessions(0);
     };
     let Ok(result) = timeout(patience, DB::query(&mut conn, query)).await else {
         return Stuck::Unknown;
     };
-    timeout(SILENCE, erased(conn.close())).await.ok();
+    timeout(SILENCE, Sqlx::<DB>::close(conn)).await.ok();
 
     let count = result.and_then(|result| result.rows.first().ok_or(sqlx::Error::RowNotFound)?.count(0));
     count.map_or(Stuck::Unknown, |count| Stuck::Sessions(count as usize))

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
-use sqlx::{Connection as _, Pool};
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::pool::address;
@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::checkout::SILENCE;
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::{sleep, timeout};
+use crate::util::sqlx_internals::{Sqlx, sleep, timeout};
 
 /// How often the watchdog examines a delivery, and how long its *probe*, a query on a new connection, may take.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -118,9 +118,9 @@ impl Watchdog {
                 if !DB::CLOSES {
                     return Ok(None);
                 }
-                let mut conn = erased(DB::Connection::connect_with(&options)).await?;
+                let mut conn = Sqlx::<DB>::connect_with(&options).await?;
                 let probed = DB::probe(&mut conn, transaction.as_ref().map(|(id, age)| (id, *age))).await;
-                erased(conn.close()).await.ok();
+                Sqlx::<DB>::close(conn).await.ok();
                 probed
             })
         };

@@ -1,19 +1,20 @@
 //! Everything that idem uses of sqlx beyond its stable API. A new version of sqlx can break only this module.
 
+mod calls;
 pub(crate) mod features;
 
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
+pub(crate) use self::calls::Sqlx;
 pub(crate) use self::runtime::can_spawn;
-use crate::util::erased::erased;
 
 /// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to
 /// the pool. Dropping the future closes the connection.
 pub(crate) fn return_to_pool<DB: sqlx::Database>(
     connection: &mut sqlx::pool::PoolConnection<DB>,
 ) -> futures_util::future::BoxFuture<'static, ()> {
-    erased(connection.return_to_pool())
+    Sqlx::return_to_pool(connection)
 }
 
 /// Tells whether a pool is closed or gone, without keeping it alive. sqlx documents its event only for `Pool::close`, but
@@ -74,7 +75,7 @@ pub(crate) mod nesting {
     use sqlx::{Database, SqlStr};
     use sqlx_core::transaction::TransactionManager;
 
-    use crate::util::erased::erased;
+    use super::Sqlx;
 
     /// sqlx's depth: 0 outside a transaction, 1 in one, and 1 more for each savepoint.
     pub(crate) fn depth<DB: Database>(conn: &DB::Connection) -> usize {
@@ -85,15 +86,15 @@ pub(crate) mod nesting {
         conn: &mut DB::Connection,
         statement: Option<SqlStr>,
     ) -> impl Future<Output = sqlx::Result<()>> + Send {
-        erased(DB::TransactionManager::begin(conn, statement))
+        Sqlx::<DB>::begin(conn, statement)
     }
 
     pub(crate) fn commit<DB: Database>(conn: &mut DB::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
-        erased(DB::TransactionManager::commit(conn))
+        Sqlx::<DB>::commit(conn)
     }
 
     pub(crate) fn rollback<DB: Database>(conn: &mut DB::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
-        erased(DB::TransactionManager::rollback(conn))
+        Sqlx::<DB>::rollback(conn)
     }
 
     /// Commits one level after the other, down to the depth `outer`.

@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
+use sqlx::{PgConnection, Postgres, SqlSafeStr as _};
 
 use crate::databases::postgres::query::desynced;
 use crate::util::codes::{self, ErrorClass};
-use crate::util::erased::erased;
 use crate::util::sqlx_internals::detached::{LeakOnDrop, start};
-use crate::util::sqlx_internals::{nesting, sleep};
+use crate::util::sqlx_internals::{Sqlx, nesting, sleep};
 
 /// Aborts the transaction by dividing by zero.
 const ABORT: &str = "SELECT 1 OPERATOR(pg_catalog./) 0";
@@ -46,7 +45,7 @@ async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> 
         return Err(desynced());
     }
     // Drain the errors of queued statements first, since each would keep the next statement from being sent.
-    while let Err(error) = erased(conn.ping()).await {
+    while let Err(error) = Sqlx::<Postgres>::ping(conn).await {
         if error.as_database_error().is_none() {
             return Err(error);
         }

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool, Postgres};
 
 use crate::backend::inspect::Pooler;
 use crate::backend::transactions::random_number;
@@ -17,7 +17,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::erased::erased;
 use crate::util::finding::Finding;
-use crate::util::sqlx_internals::{SQLX_STATEMENT, sleep, timeout};
+use crate::util::sqlx_internals::{SQLX_STATEMENT, Sqlx, sleep, timeout};
 
 /// The timeout for the whole test. It is generous, because a busy pooler queues each of the test's transactions.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -51,8 +51,8 @@ impl Observations {
 /// Returns whether the connections go through a pooler in transaction mode. Fails if the test could not be completed.
 pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool> {
     let clients = async {
-        let first = erased(PgConnection::connect_with(options)).await?;
-        Ok(Some([first, erased(PgConnection::connect_with(options)).await?]))
+        let first = Sqlx::<Postgres>::connect_with(options).await?;
+        Ok(Some([first, Sqlx::<Postgres>::connect_with(options).await?]))
     };
     Ok(observe(clients, false).await?.is_pooled())
 }
@@ -109,7 +109,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
     let mut spare = pool.size();
     let mut clients = Vec::new();
     while clients.len() < 2 {
-        let refusal = match erased(PgConnection::connect_with(&options)).await {
+        let refusal = match Sqlx::<Postgres>::connect_with(&options).await {
             Ok(conn) => {
                 clients.push(conn);
                 continue;
@@ -121,7 +121,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
         // A pooler admits more clients than it has sessions. So if the role's own limit on the server has refused the
         // connection (too_many_connections), each of this pool's connections has a session of its own.
         if code(&refusal).as_deref() == Some("53300") && spare > 0 {
-            let mut guard = ConnectionGuard::pooled(erased(pool.acquire()).await?, pool);
+            let mut guard = ConnectionGuard::pooled(Sqlx::acquire(pool).await?, pool);
             if guard.run(|conn| scalar(conn, IS_ROLE_AT_ITS_LIMIT, &[])).await? {
                 return Ok(None);
             }
@@ -133,7 +133,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
             return Err(refusal);
         }
         spare -= 1;
-        clients.push(erased(pool.acquire()).await?.detach());
+        clients.push(Sqlx::acquire(pool).await?.detach());
     }
     Ok(clients.try_into().ok())
 }
@@ -141,7 +141,7 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
 /// Waits until the pool can replace a connection that the test has taken. A server that is at its limit may see the new
 /// connection before it sees that the old one has closed, and would then refuse the pool's next user.
 async fn wait_for_room(pool: &PgPool) {
-    while let Err(sqlx::Error::Database(_)) = erased(pool.acquire()).await {
+    while let Err(sqlx::Error::Database(_)) = Sqlx::acquire(pool).await {
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -186,7 +186,7 @@ async fn take_turns(mut clients: [PgConnection; 2], prepares: bool, seen: &mut O
     for mut conn in clients {
         // Close the prepared statement, which a pooler that does not track it would leave in the server's session.
         conn.clear_cached_statements().await.ok();
-        erased(conn.close()).await.ok();
+        Sqlx::<Postgres>::close(conn).await.ok();
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ mod groups;
 mod kept_sessions;
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, SqlSafeStr, SqlStr};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, SqlSafeStr, SqlStr};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
@@ -33,7 +33,7 @@ use crate::util::codes;
 use crate::util::codes::ErrorClass;
 use crate::util::erased::erased;
 use crate::util::sqlx_internals::detached::{LeakOnDrop, start};
-use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting};
+use crate::util::sqlx_internals::{SQLX_SAVEPOINT, Sqlx, nesting};
 
 impl Transactions for Postgres {
     const CLOSES: bool = true;
@@ -128,7 +128,7 @@ impl Transactions for Postgres {
     }
 
     async fn drain(conn: &mut PgConnection) -> sqlx::Result<()> {
-        erased(sqlx::Connection::flush(conn)).await
+        Sqlx::<Postgres>::flush(conn).await
     }
 
     async fn release(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
@@ -388,7 +388,7 @@ async fn roll_back_own(
         if !returns_to_pool {
             // Start sending the queued ROLLBACK, without waiting for its result. Whatever does not fit into the
             // socket's buffer now is sent with the connection's next use.
-            start(erased(conn.ping()));
+            start(Sqlx::<Postgres>::ping(conn));
         }
     }
     let has_committed = result.first(nonce)?.try_get(1)?;

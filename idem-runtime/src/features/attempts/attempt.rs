@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sqlx::{Connection as _, Pool};
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::tables::ATTEMPTS;
@@ -29,7 +29,7 @@ use crate::protocol::source::Connecting;
 use crate::protocol::steps::failure::is_committed;
 use crate::protocol::{autonomous, failpoints};
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::timeout;
+use crate::util::sqlx_internals::{Sqlx, timeout};
 use crate::verdict::blame::Failure;
 use crate::verdict::circuit::{Charge, Symptom};
 use crate::verdict::judge::Standing;
@@ -514,10 +514,10 @@ impl<DB: Backend> Attempt<DB> {
         const AT_ONCE: Duration = Duration::from_secs(3);
         let options = self.pool.connect_options();
         let probe = timeout(AT_ONCE, async {
-            let mut conn = erased(DB::Connection::connect_with(&options)).await?;
+            let mut conn = Sqlx::<DB>::connect_with(&options).await?;
             // Run a query too, because a pooler accepts logins while its database is down.
             DB::run(&mut conn, "SELECT 1").await?;
-            erased(conn.close()).await
+            Sqlx::<DB>::close(conn).await
         });
         let probed = probe.await.unwrap_or(Err(sqlx::Error::PoolTimedOut));
         probed.map_err(Error::database(Step::Acquire))?;

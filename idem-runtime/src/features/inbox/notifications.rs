@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use sqlx::pool::PoolConnection;
-use sqlx::{AssertSqlSafe, Connection as _, Pool};
+use sqlx::{AssertSqlSafe, Pool};
 
 use crate::backend::Backend;
 use crate::backend::outbox::NOTIFICATION_SPACING;
@@ -20,7 +20,7 @@ use crate::backend::route::Route;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::readers::{InboxName, is_read_here};
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::{can_spawn, nesting, return_to_pool, sleep, spawn, timeout};
+use crate::util::sqlx_internals::{Sqlx, can_spawn, nesting, return_to_pool, sleep, spawn, timeout};
 
 /// The pause before each try to get an idle connection. The first also gives the sender time to commit.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -170,7 +170,7 @@ impl<DB: Backend> Borrowed<DB> {
 
     async fn is_alive(&mut self) -> bool {
         let Some(connection) = &mut self.0 else { return false };
-        matches!(timeout(DEADLINE, erased(connection.ping())).await, Ok(Ok(())))
+        matches!(timeout(DEADLINE, Sqlx::<DB>::ping(connection)).await, Ok(Ok(())))
     }
 
     async fn send(mut self, statement: &str) -> sqlx::Result<()> {

@@ -6,7 +6,7 @@ use crate::backend::Backend;
 use crate::backend::operations::Table;
 use crate::backend::script::Script;
 use crate::backend::syntax::one_of;
-use crate::util::erased::erased;
+use crate::util::sqlx_internals::Sqlx;
 
 /// How many claims a consumer has written in each of the last minutes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub(super) async fn read<DB: Backend>(
         given_up: vec![0; minutes.into()],
     };
     let mut rates: Vec<Rate> = consumers.into_iter().map(idle).collect();
-    let mut conn = erased(pool.acquire()).await?;
+    let mut conn = Sqlx::acquire(pool).await?;
     for row in DB::query(&mut conn, Script::read(select)).await?.rows {
         let consumer = row.text(0)?;
         let minutes_ago = row.count(1)? / 60;

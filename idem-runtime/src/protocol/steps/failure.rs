@@ -1,6 +1,6 @@
 //! The rollback of a failed delivery, and the two cases in which its error would mislead the caller.
 
-use sqlx::{Connection as _, Pool};
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::transactions::{OwnClaim, Proof, Undone};
@@ -14,7 +14,7 @@ use crate::protocol::steps::{ROLLBACK_DEADLINE, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::util::erased::erased;
-use crate::util::sqlx_internals::timeout;
+use crate::util::sqlx_internals::{Sqlx, timeout};
 
 impl<'s, DB: Backend> Steps<'s, DB> {
     /// Makes a failure check whether this delivery's body has committed its claim.
@@ -111,9 +111,9 @@ impl<'s, DB: Backend> Steps<'s, DB> {
 /// Asks on a new connection, because the pool's may all be in use. Any doubt counts as no.
 pub(crate) async fn is_committed<DB: Backend>(pool: &Pool<DB>, claim: &OwnClaim, consumer: &str, key: &str) -> bool {
     let asking = async {
-        let mut conn = erased(DB::Connection::connect_with(&pool.connect_options())).await?;
+        let mut conn = Sqlx::<DB>::connect_with(&pool.connect_options()).await?;
         let is_committed = DB::is_committed(&mut conn, claim, consumer, key).await;
-        erased(conn.close()).await.ok();
+        Sqlx::<DB>::close(conn).await.ok();
         is_committed
     };
     matches!(timeout(ROLLBACK_DEADLINE, asking).await, Ok(Ok(true)))
