@@ -293,17 +293,23 @@ pub trait Transactions: Claims + Query {
 }
 
 /// Rolls back to this depth, even if the database has already rolled back on its own and sqlx does not know.
-pub(crate) async fn roll_back_to<DB: Transactions>(conn: &mut DB::Connection, outer: usize) -> sqlx::Result<()> {
-    while nesting::depth::<DB>(conn) > outer {
-        if let Err(error) = nesting::rollback::<DB>(conn).await {
-            let is_gone = codes::classify(&error) == ErrorClass::NoTransaction || !DB::is_alive(conn).await;
-            if !is_gone {
-                return Err(error);
+pub(crate) fn roll_back_to<DB: Transactions>(
+    conn: &mut DB::Connection,
+    outer: usize,
+) -> impl Future<Output = sqlx::Result<()>> {
+    #[inline(never)]
+    async move {
+        while nesting::depth::<DB>(conn) > outer {
+            if let Err(error) = nesting::rollback::<DB>(conn).await {
+                let is_gone = codes::classify(&error) == ErrorClass::NoTransaction || !DB::is_alive(conn).await;
+                if !is_gone {
+                    return Err(error);
+                }
+                DB::lower_depth(conn, outer).await?;
             }
-            DB::lower_depth(conn, outer).await?;
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Whether the body of a dropped delivery had ended the delivery's savepoint, and gone on. That happens after a cancelled

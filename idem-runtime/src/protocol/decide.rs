@@ -66,23 +66,26 @@ impl Decision {
 }
 
 /// Inserts the request's claims in the open transaction, and decides whether the body has to run.
-pub(crate) async fn decide<DB: Backend>(
+pub(crate) fn decide<DB: Backend>(
     conn: &mut DB::Connection,
     tx_state: &mut DB::TxState,
     request: Request<'_>,
     options: ClaimOptions<'_>,
-) -> Result<Decision, Error> {
-    let mut claimer = Claimer::<DB> {
-        conn,
-        tx_state,
-        options,
-    };
-    match request {
-        Request::Message(message) => match (message.version, &message.key) {
-            (Some(version), Some(key)) => claimer.decide_version(key.as_str(), version).await,
-            _ => claimer.decide_message(message).await,
-        },
-        Request::Batch(batch) => claimer.decide_batch(batch).await.map(Decision::FreshOf),
+) -> impl Future<Output = Result<Decision, Error>> {
+    #[inline(never)]
+    async move {
+        let mut claimer = Claimer::<DB> {
+            conn,
+            tx_state,
+            options,
+        };
+        match request {
+            Request::Message(message) => match (message.version, &message.key) {
+                (Some(version), Some(key)) => claimer.decide_version(key.as_str(), version).await,
+                _ => claimer.decide_message(message).await,
+            },
+            Request::Batch(batch) => claimer.decide_batch(batch).await.map(Decision::FreshOf),
+        }
     }
 }
 

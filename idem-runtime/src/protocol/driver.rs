@@ -257,46 +257,49 @@ pub(crate) async fn begin<DB: Backend>(
 
 /// Begins the delivery's transaction, or a savepoint in the caller's, and returns its nesting level. `statement`
 /// replaces the request's own BEGIN.
-async fn begin_with<DB: Backend>(
+fn begin_with<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     request: Request<'_>,
     statement: Option<SqlStr>,
-) -> Result<Nesting, Error> {
-    // The connection's previous delivery has already sent this one's BEGIN and claim, together with its own COMMIT.
-    if guard.adopt_chained_claim() {
-        return Ok(Nesting::on(guard, 0));
-    }
+) -> impl Future<Output = Result<Nesting, Error>> {
+    #[inline(never)]
+    async move {
+        // The connection's previous delivery has already sent this one's BEGIN and claim, together with its own COMMIT.
+        if guard.adopt_chained_claim() {
+            return Ok(Nesting::on(guard, 0));
+        }
 
-    // On a worker's connection, send nothing yet: BEGIN goes out in the same round trip as the claim.
-    if guard.can_pipeline() {
-        guard.pipeline_begin(request.isolation());
-        guard.take_shortcut(request);
-        return Ok(Nesting::on(guard, 0));
-    }
+        // On a worker's connection, send nothing yet: BEGIN goes out in the same round trip as the claim.
+        if guard.can_pipeline() {
+            guard.pipeline_begin(request.isolation());
+            guard.take_shortcut(request);
+            return Ok(Nesting::on(guard, 0));
+        }
 
-    // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
-    let _watch = Watch::claim(guard.watched_pool(), request.wait());
-    let level = prepare(guard, request).await?;
-    // Only the first try sends a special BEGIN: that of the cheaper transaction checks (the shortcut), or the caller's
-    // `statement`. If the server refuses the shortcut, the loop tries again with the ordinary BEGIN.
-    let mut first = if level.is_outermost() {
-        guard.take_shortcut(request).or(statement)
-    } else {
-        None
-    };
-    loop {
-        let statement = first.take().or_else(|| level.begin::<DB>(request));
-        let Err(error) = guard.begin(level.outer, statement).await else {
-            return Ok(level);
+        // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
+        let _watch = Watch::claim(guard.watched_pool(), request.wait());
+        let level = prepare(guard, request).await?;
+        // Only the first try sends a special BEGIN: that of the cheaper transaction checks (the shortcut), or the caller's
+        // `statement`. If the server refuses the shortcut, the loop tries again with the ordinary BEGIN.
+        let mut first = if level.is_outermost() {
+            guard.take_shortcut(request).or(statement)
+        } else {
+            None
         };
+        loop {
+            let statement = first.take().or_else(|| level.begin::<DB>(request));
+            let Err(error) = guard.begin(level.outer, statement).await else {
+                return Ok(level);
+            };
 
-        // BEGIN has failed, so clean up. Try again only if the server objected to the shortcut.
-        let mut armed = Steps::on(guard, level).armed;
-        let begins_again = DB::leave_shortcut(armed.parts().1, &error);
-        armed.after_failed_begin().await;
-        if !begins_again {
-            armed.note_error(&error);
-            return Err(Error::at_begin(error));
+            // BEGIN has failed, so clean up. Try again only if the server objected to the shortcut.
+            let mut armed = Steps::on(guard, level).armed;
+            let begins_again = DB::leave_shortcut(armed.parts().1, &error);
+            armed.after_failed_begin().await;
+            if !begins_again {
+                armed.note_error(&error);
+                return Err(Error::at_begin(error));
+            }
         }
     }
 }

@@ -71,25 +71,28 @@ impl<'s> Packet<'s> {
     }
 
     /// Sends the packet, and updates the list of the connection's prepared statements.
-    pub(crate) async fn send(self, conn: &mut PgConnection) -> QueryResult {
-        let result = query(conn, self.text).await;
-        let Some(session) = self.session else {
-            return result;
-        };
-        if disagrees(&result) {
-            session.abandon();
-        }
-        let has_pending_prepare = self.new.iter().any(|(position, _)| *position >= result.done.len());
-        if has_pending_prepare && result.error.as_ref().is_some_and(is_fatal_refusal) {
-            session.refuse_prepare_in_pool();
-        }
-        // Record each PREPARE that ran, even if a later statement failed: a rollback does not undo PREPARE.
-        for (position, name) in self.new {
-            if position < result.done.len() {
-                session.add_prepared(name);
+    pub(crate) fn send(self, conn: &mut PgConnection) -> impl Future<Output = QueryResult> {
+        #[inline(never)]
+        async move {
+            let result = query(conn, self.text).await;
+            let Some(session) = self.session else {
+                return result;
+            };
+            if disagrees(&result) {
+                session.abandon();
             }
+            let has_pending_prepare = self.new.iter().any(|(position, _)| *position >= result.done.len());
+            if has_pending_prepare && result.error.as_ref().is_some_and(is_fatal_refusal) {
+                session.refuse_prepare_in_pool();
+            }
+            // Record each PREPARE that ran, even if a later statement failed: a rollback does not undo PREPARE.
+            for (position, name) in self.new {
+                if position < result.done.len() {
+                    session.add_prepared(name);
+                }
+            }
+            result
         }
-        result
     }
 }
 

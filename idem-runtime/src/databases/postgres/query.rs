@@ -57,20 +57,23 @@ impl QueryResult {
 
 /// Runs the statements of a text. PostgreSQL stops at the first that fails:
 /// <https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-MULTI-STATEMENT>
-pub(crate) async fn query(conn: &mut PgConnection, text: String) -> QueryResult {
-    let mut result = QueryResult::default();
-    let mut stream = conn.fetch_many(sqlx::raw_sql(AssertSqlSafe(text)));
-    while let Some(next) = stream.next().await {
-        match next {
-            Ok(Either::Left(done)) => result.done.push(done.rows_affected()),
-            Ok(Either::Right(row)) => result.rows.push(row),
-            Err(error) => {
-                result.error = Some(error);
-                break;
+pub(crate) fn query(conn: &mut PgConnection, text: String) -> impl Future<Output = QueryResult> {
+    #[inline(never)]
+    async move {
+        let mut result = QueryResult::default();
+        let mut stream = conn.fetch_many(sqlx::raw_sql(AssertSqlSafe(text)));
+        while let Some(next) = stream.next().await {
+            match next {
+                Ok(Either::Left(done)) => result.done.push(done.rows_affected()),
+                Ok(Either::Right(row)) => result.rows.push(row),
+                Err(error) => {
+                    result.error = Some(error);
+                    break;
+                }
             }
         }
+        result
     }
-    result
 }
 
 /// Fails unless the row's first column is the nonce.
@@ -82,10 +85,17 @@ pub(crate) fn check(row: &PgRow, nonce: i64) -> sqlx::Result<()> {
 }
 
 /// Runs a query with bound values, whose row starts with the nonce.
-pub(crate) async fn fetch_own(conn: &mut PgConnection, query: BoundQuery, nonce: i64) -> sqlx::Result<PgRow> {
-    let row = query.fetch_optional(conn).await?.ok_or_else(desynced)?;
-    check(&row, nonce)?;
-    Ok(row)
+pub(crate) fn fetch_own(
+    conn: &mut PgConnection,
+    query: BoundQuery,
+    nonce: i64,
+) -> impl Future<Output = sqlx::Result<PgRow>> {
+    #[inline(never)]
+    async move {
+        let row = query.fetch_optional(conn).await?.ok_or_else(desynced)?;
+        check(&row, nonce)?;
+        Ok(row)
+    }
 }
 
 /// Whether to keep statements prepared. Some poolers lose them, and a program behind such a pooler keeps none.

@@ -103,16 +103,23 @@ impl Transactions for Postgres {
         erased(commit::commit_foreign(conn)).await
     }
 
-    async fn roll_back_claim(conn: &mut PgConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
-        if tx_state.has_ended {
-            Ok(())
-        } else if tx_state.pipelined.is_some() {
-            Self::run(conn, "ROLLBACK").await
-        } else if outer == 0 && tx_state.holds_nothing() {
-            send_rollback(conn).await;
-            Ok(())
-        } else {
-            transactions::roll_back_to::<Self>(conn, outer).await
+    fn roll_back_claim(
+        conn: &mut PgConnection,
+        tx_state: &mut TxState,
+        outer: usize,
+    ) -> impl Future<Output = sqlx::Result<()>> {
+        #[inline(never)]
+        async move {
+            if tx_state.has_ended {
+                Ok(())
+            } else if tx_state.pipelined.is_some() {
+                Self::run(conn, "ROLLBACK").await
+            } else if outer == 0 && tx_state.holds_nothing() {
+                send_rollback(conn).await;
+                Ok(())
+            } else {
+                transactions::roll_back_to::<Self>(conn, outer).await
+            }
         }
     }
 

@@ -160,16 +160,19 @@ impl<'s, DB: Backend> Armed<'s, DB> {
     /// Gives up a connection that must not be used again. The library cannot close a connection that the caller holds,
     /// so unless the connection returns to a pool or is already lost, the server is made to close it. Otherwise results
     /// that are left on it would be mistaken for the results of later statements.
-    pub(crate) async fn abandon(&mut self, is_connected: bool) {
-        self.cleanup.reset();
-        self.cleanup.close = true;
-        if is_connected && !self.returns_to_pool {
-            DB::disconnect(self.conn).await;
-        }
-        // Lower sqlx's transaction depth to where this delivery started. The caller may still use the connection, and
-        // sqlx must not go on counting a transaction that is gone.
-        while nesting::depth::<DB>(self.conn) > self.outer && DB::CLOSES {
-            nesting::start_rollback::<DB>(self.conn);
+    pub(crate) fn abandon(&mut self, is_connected: bool) -> impl Future<Output = ()> {
+        #[inline(never)]
+        async move {
+            self.cleanup.reset();
+            self.cleanup.close = true;
+            if is_connected && !self.returns_to_pool {
+                DB::disconnect(self.conn).await;
+            }
+            // Lower sqlx's transaction depth to where this delivery started. The caller may still use the connection, and
+            // sqlx must not go on counting a transaction that is gone.
+            while nesting::depth::<DB>(self.conn) > self.outer && DB::CLOSES {
+                nesting::start_rollback::<DB>(self.conn);
+            }
         }
     }
 }
