@@ -209,7 +209,10 @@ fn add(handlers: &mut Handlers, handler: &'static Handler) {
 /// Describes those of the handlers that share this one's consumer by accident, if any do.
 fn conflict<'h>(own: &Handler, handlers: impl Iterator<Item = &'h Handler>) -> Option<String> {
     let mut findings = Vec::new();
-    handlers_that_share(handlers.filter(|other| other.consumer == own.consumer), &mut findings);
+    handlers_that_share(
+        &mut handlers.filter(|other| other.consumer == own.consumer),
+        &mut findings,
+    );
     let finding = findings.pop()?;
     Some(format!("{}; {}", finding.what, finding.remedy))
 }

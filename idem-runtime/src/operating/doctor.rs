@@ -30,6 +30,7 @@ use crate::util::finding::counted;
 #[doc(hidden)]
 pub use crate::util::finding::one_line;
 pub use crate::util::finding::{Finding, Report, Severity};
+use crate::util::sort::sort_by_key;
 
 /// Looks for anything that would lose or repeat messages, or fill the disk: in the tables, the session's settings, the
 /// claims past their window, and this program's handlers. It only reads. For a check at start-up:
@@ -253,7 +254,7 @@ async fn examine_records<DB: Backend>(
 
 /// Builds the report, with the worst findings first.
 fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
-    findings.sort_by_key(|finding| finding.severity);
+    sort_by_key(&mut findings, |finding| finding.severity);
     let format = record.format();
     Report { findings, format }
 }

@@ -4,7 +4,7 @@
 //! The idempotency keys of effects and the ids of events are derived from the tenant and the message, so two such
 //! stores would produce the same ones. Nothing here changes a key or an id.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -138,7 +138,7 @@ impl Stores {
     fn shared(&self) -> Vec<StoreCollision> {
         // For a store that has had a delivery, use the tenants of its deliveries, since a delivery may name another
         // tenant than its pool's. Use the pool's tenant only for stores that have had none.
-        let in_use: BTreeSet<&Store> = self.delivered.iter().map(|(store, _)| store).collect();
+        let in_use: HashSet<&Store> = self.delivered.iter().map(|(store, _)| store).collect();
         let unused = self.prepared.iter().filter(|(store, _)| !in_use.contains(store));
         let unused = unused.map(|(store, (_, tenant))| (store, tenant));
         let mut groups: BTreeMap<&Option<Tenant>, Vec<&Store>> = BTreeMap::new();
@@ -202,7 +202,7 @@ fn stores() -> MutexGuard<'static, Stores> {
 }
 
 /// Where a connection finds its table of claims.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Store {
     name: String,
     /// An id that a primary shares with its standbys. Empty if the database has none.

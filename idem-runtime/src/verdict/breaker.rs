@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::util::sort::sort_by_key;
 use crate::verdict::circuit::{Charge, Circuit, Limits, Ruling, Symptom};
 use crate::verdict::group;
 use crate::verdict::telemetry::{self, OpenCircuit};
@@ -92,7 +93,7 @@ impl Breaker {
             .values()
             .filter_map(|consumer| Some(consumer.reported.as_ref()?.outage.clone()))
             .collect();
-        outages.sort_by_key(|outage| outage.since);
+        sort_by_key(&mut outages, |outage| outage.since);
         outages
     }
 }

@@ -4,7 +4,7 @@
 //! The statement only covers messages that have no row in `idem_attempts`. A message with a row failed before or may
 //! have crashed a process, so `attempt.rs` handles it separately.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -19,6 +19,7 @@ use crate::features::dead_letters::queries::read_all;
 use crate::message::key::Identity;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::sort::sort_by_key;
 
 /// The most rows in one statement. This stays within every database's limits, whatever the length of the keys.
 const MOST_ROWS: usize = 256;
@@ -101,10 +102,8 @@ pub(super) fn end<DB: Backend>(starts: &[Arc<Start<DB>>]) {
 /// Returns the first start of each message, sorted by key. Concurrent statements then lock their rows in the same
 /// order, and do not deadlock.
 fn distinct<DB: Backend>(starts: &[Arc<Start<DB>>]) -> Vec<&Start<DB>> {
-    let by_key: BTreeMap<_, _> = starts
-        .iter()
-        .rev()
-        .map(|start| (start.counts.key(), &**start))
-        .collect();
-    by_key.into_values().collect()
+    let mut distinct: Vec<&Start<DB>> = starts.iter().map(Arc::as_ref).collect();
+    sort_by_key(&mut distinct, |start| start.counts.key());
+    distinct.dedup_by_key(|start| start.counts.key());
+    distinct
 }

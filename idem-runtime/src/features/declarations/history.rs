@@ -10,6 +10,7 @@ use crate::features::declarations::facts::Facts;
 use crate::features::declarations::program::{NewDeclaration, Program};
 use crate::features::declarations::record::{ConsumerRecord, EntryStatus, RecordEntry};
 use crate::features::declarations::table::Snapshot;
+use crate::util::sort::sort_by_key;
 
 /// The most superseded declarations that a consumer's record keeps for each tenant. The same limit applies to replaced
 /// ones.
@@ -175,7 +176,7 @@ pub(super) fn record_start(
 
 /// Removes the program's oldest superseded and replaced entries, beyond `MOST_EARLIER` of each.
 fn drop_oldest(program: &Program, record: &mut ConsumerRecord) {
-    record.entries.sort_by_key(|entry| Reverse(entry.last_start));
+    sort_by_key(&mut record.entries, |entry| Reverse(entry.last_start));
     for status in [EntryStatus::Superseded, EntryStatus::Replaced] {
         let mut count = 0;
         record.entries.retain(|entry| {

@@ -10,6 +10,7 @@ use crate::features::declarations::record::{LostRoute, RecordEntry};
 use crate::features::declarations::table::Snapshot;
 use crate::message::tombstone::time_of;
 use crate::util::finding::Finding;
+use crate::util::sort::sort_by_key;
 
 /// The most lost routes that a consumer's record keeps.
 const MOST_ROUTES: usize = 50;
@@ -171,7 +172,7 @@ pub(super) fn record(program: &Program, before: &Snapshot, facts: &Facts, next: 
     for record in next.records.values_mut() {
         let routes = &mut record.lost_routes;
         routes.retain(|lost| !has_pattern(program, &lost.address, &lost.pattern));
-        routes.sort_by_key(|lost| std::cmp::Reverse(lost.until));
+        sort_by_key(routes, |lost| std::cmp::Reverse(lost.until));
         routes.truncate(MOST_ROUTES);
     }
 }

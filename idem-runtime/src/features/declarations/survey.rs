@@ -15,6 +15,7 @@ use crate::message::tombstone::time_of;
 use crate::protocol::connection::ConnectionGuard;
 use crate::registry::recorded::decode;
 use crate::registry::retain::Retain;
+use crate::util::sort::sort_by_key;
 
 /// What the programs on one database have declared, and the changes to that.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Records {
         let mut stored = stored.unwrap_or_default();
         let outbox = stored.records.remove(OUTBOX).and_then(|record| record.owner);
         let mut changes: Vec<Change> = stored.changes.into_values().collect();
-        changes.sort_by_key(|change| Reverse(change.accepted.unwrap_or(change.seen)));
+        sort_by_key(&mut changes, |change| Reverse(change.accepted.unwrap_or(change.seen)));
         let entries = stored.records.values().flat_map(|record| &record.entries);
         let senders = entries.flat_map(senders_of).filter(|name| !name.is_empty()).collect();
         let summaries = stored

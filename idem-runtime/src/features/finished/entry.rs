@@ -16,6 +16,7 @@ use crate::features::inbox::row::hash_of_key;
 use crate::message::tombstone::time_of;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::sort::sort_by_key;
 
 /// A message that a service has kept with `keep_finished`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,7 +148,7 @@ fn assemble(rows: &[Box<dyn Row>]) -> sqlx::Result<Vec<Finished>> {
 
     let mut messages: Vec<Finished> = messages.into_values().collect();
     for message in &mut messages {
-        message.calls.sort_by_key(|call| call.at);
+        sort_by_key(&mut message.calls, |call| call.at);
     }
     Ok(messages)
 }

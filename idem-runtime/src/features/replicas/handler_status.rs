@@ -14,6 +14,7 @@ use crate::features::replicas::pause::{Address, Pause};
 use crate::features::replicas::report::Process;
 use crate::features::replicas::survey::Replicas;
 use crate::message::pattern::Pattern;
+use crate::util::sort::sort_by_key;
 
 /// The most running calls and the most errors that a status lists.
 const MOST_LISTED: usize = 20;
@@ -132,9 +133,9 @@ impl HandlerStatus {
                 status.add_activity(activity, &process.report.host, now);
             }
         }
-        status.oldest_calls.sort_by_key(|call| std::cmp::Reverse(call.age));
+        sort_by_key(&mut status.oldest_calls, |call| std::cmp::Reverse(call.age));
         status.oldest_calls.truncate(MOST_LISTED);
-        status.errors.sort_by_key(|call| call.age);
+        sort_by_key(&mut status.errors, |call| call.age);
         status.errors.truncate(MOST_LISTED);
 
         status.schedules = latest_schedules(processes.into_iter());
@@ -201,7 +202,9 @@ fn matches_any(patterns: &BTreeSet<String>, kind: &str) -> bool {
 
 fn latest_schedules<'p>(processes: impl Iterator<Item = &'p Process>) -> Vec<Schedule> {
     let mut all: Vec<&Schedule> = processes.flat_map(|process| &process.report.schedules).collect();
-    all.sort_by_key(|schedule| (&schedule.kind, &schedule.cron, std::cmp::Reverse(schedule.next)));
+    sort_by_key(&mut all, |schedule| {
+        (&schedule.kind, &schedule.cron, std::cmp::Reverse(schedule.next))
+    });
     all.dedup_by_key(|schedule| (&schedule.kind, &schedule.cron));
     all.into_iter().cloned().collect()
 }

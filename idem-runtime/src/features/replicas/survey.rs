@@ -16,6 +16,7 @@ use crate::features::replicas::statements::{exist, read, run};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes;
+use crate::util::sort::sort_by_key;
 
 /// The processes of all services on one database, and their pauses.
 ///
@@ -79,7 +80,7 @@ impl Replicas {
             count,
         });
         let mut sums: Vec<IgnoredType> = sums.collect();
-        sums.sort_by_key(|ignored| std::cmp::Reverse(ignored.count));
+        sort_by_key(&mut sums, |ignored| std::cmp::Reverse(ignored.count));
         sums
     }
 

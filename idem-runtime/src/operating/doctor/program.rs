@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::registry::windows::Windows;
 use crate::registry::{Handler, handlers};
 use crate::util::finding::Finding;
+use crate::util::sort::sort_by_key;
 
 /// Warns about handlers that share a consumer's name, because each skips the messages that another one processed.
-pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings: &mut Vec<Finding>) {
+pub(crate) fn handlers_that_share(handlers: &mut dyn Iterator<Item = &Handler>, findings: &mut Vec<Finding>) {
     let mut of_consumers: BTreeMap<&str, Vec<&Handler>> = BTreeMap::new();
     for handler in handlers {
         of_consumers.entry(handler.consumer).or_default().push(handler);
     }
     for (consumer, mut handlers) in of_consumers {
-        handlers.sort_by_key(|handler| (handler.file, handler.line, handler.name));
+        sort_by_key(&mut handlers, |handler| (handler.file, handler.line, handler.name));
         // Count each source location once. A file that is compiled once for each database registers its handlers each
         // time.
         handlers.dedup_by_key(|handler| (handler.file, handler.line, handler.name));
@@ -125,7 +126,7 @@ pub(crate) fn renamed<'h>(
 }
 
 pub(crate) fn examine(windows: &Windows, findings: &mut Vec<Finding>) {
-    handlers_that_share(handlers(), findings);
+    handlers_that_share(&mut handlers(), findings);
     handlers_without_window(handlers(), windows, findings);
 }
 
@@ -183,7 +184,7 @@ mod tests {
             Handler::new("billing", "one", "id").at("m", "src/a.rs", 3),
             Handler::new("mail", "send", "id"),
         ];
-        handlers_that_share(list.iter(), &mut findings);
+        handlers_that_share(&mut list.iter(), &mut findings);
         assert_eq!(findings.len(), 1, "{findings:?}");
         let what = &findings[0].what;
         assert!(

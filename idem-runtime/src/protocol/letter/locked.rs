@@ -10,6 +10,7 @@ use crate::backend::syntax::{Syntax, or_null};
 use crate::message::fingerprint::Digest;
 use crate::message::tombstone::Tombstone;
 use crate::protocol::letter::progress::{Headers, Progress};
+use crate::util::sort::sort_by;
 
 /// The row of a dead letter, locked until the transaction ends.
 pub(crate) struct LockedLetter {
@@ -50,7 +51,7 @@ impl LockedLetter {
         // Sort the keys, so that everyone locks their claims in the same order.
         let business_key = row.optional_text(2)?;
         let mut keys: Vec<String> = row.optional_text(1)?.into_iter().chain(business_key.clone()).collect();
-        keys.sort();
+        sort_by(&mut keys, Ord::cmp);
 
         // The column `headers` also stores how far earlier replays got.
         let (headers, progress) = Progress::decode(&row.optional_bytes(9)?.unwrap_or_default());

@@ -8,6 +8,7 @@ use crate::databases::postgres::query::{fetch, rows, scalars, text};
 use crate::operating::retention::index;
 use crate::util::finding::table::each;
 use crate::util::finding::{Finding, MIGRATE};
+use crate::util::sort::sort_by;
 
 /// What the catalogue says about a table: its key, columns, index and rights.
 ///
@@ -97,9 +98,9 @@ pub(super) async fn table(
 fn primary_key(row: &PgRow, name: &str, key: &[&str], findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let mut primary: Vec<String> = row.try_get::<Option<_>, _>(0)?.unwrap_or_default();
     let shown = primary.join(", ");
-    primary.sort();
+    sort_by(&mut primary, Ord::cmp);
     let mut wanted = key.to_vec();
-    wanted.sort_unstable();
+    sort_by(&mut wanted, Ord::cmp);
 
     // Build the remedy, which first drops the current primary key if there is one.
     let constraint: Option<String> = row.try_get(17)?;
