@@ -89,7 +89,7 @@ impl Chain {
             Expr::Path(path) if is_capitalised(&path.path) => self.has_other_operand = true,
             // Such a value is a string, which `+` extends.
             Expr::MethodCall(call) if CONVERSIONS.iter().any(|name| call.method == name) => {
-                self.has_other_operand = true
+                self.has_other_operand = true;
             }
             Expr::Call(call) if text(&call.func).ends_with("::from") && call.args.iter().all(is_place) => {
                 self.parts.push(code(expression));
