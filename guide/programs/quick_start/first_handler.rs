@@ -15,7 +15,7 @@ async fn credit(tx: &mut SqliteConnection, event: &OrderPaid) -> sqlx::Result<i6
 async fn main() -> sqlx::Result<()> {
     let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await?;
     idem::migrate(&pool).await?; // creates the table `processed_messages`
-    sqlx::raw_sql("CREATE TABLE account AS SELECT 0 AS credits").execute(&pool).await?;
+    sqlx::raw_sql("CREATE TABLE account AS SELECT CAST(0 AS bigint) AS credits").execute(&pool).await?;
 
     let event = OrderPaid { id: "evt-1".into(), amount: 100 };
     assert_eq!(credit(&pool, &event).await?, Outcome::Processed(100));
