@@ -14,7 +14,7 @@ use crate::source::{assert_none, root, tree};
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
         "util/erased",
-        "util/decode message util/sqlx_internals util/codes util/content_hash util/copies util/queue_name util/rate util/redact util/tls util/warn",
+        "util/decode message util/sqlx_internals util/codes util/content_hash util/copies util/queue_name util/rate util/redact util/sort util/tls util/warn",
         "util/backoff util/finding registry",
         "backend",
         "error",

@@ -15,7 +15,6 @@ use crate::backend::compiled::entry;
 use crate::backend::transactions::commit_nothing;
 use crate::error::Error;
 use crate::error::step::Step;
-use crate::util::erased::erased;
 use crate::util::sqlx_internals::{Sqlx, return_to_pool, spawn, timeout};
 
 /// A connection that has not answered for this long may have gone silent.
@@ -49,7 +48,7 @@ entry! {
 /// connection would occupy its slot in the pool forever.
 pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
     if DB::CLOSES {
-        drop(spawn(erased(give_back(connection))));
+        drop(spawn(give_back(connection)));
     }
 }
 
@@ -60,12 +59,11 @@ pub(crate) fn release_committed<DB: Backend>(connection: PoolConnection<DB>) {
         connection,
         is_armed: true,
     };
-    let returning = timeout(2 * SILENCE, async move {
+    drop(spawn(timeout(2 * SILENCE, async move {
         commit_nothing::<DB>(&mut guard.connection).await;
         guard.disarm();
         return_to_pool(&mut guard.connection).await;
-    });
-    drop(spawn(erased(returning.map(drop))));
+    })));
 }
 
 /// Keeps a connection from returning to its pool if its task is dropped half-way.

@@ -8,8 +8,8 @@
 
 use std::time::Instant;
 
-use sqlx::pool::PoolConnection;
 use sqlx::Pool;
+use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::probe::{Interruption, Session};

@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, select};
 use parking_lot::Mutex;
-use sqlx::pool::PoolConnection;
 use sqlx::Pool;
+use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;

@@ -5,6 +5,7 @@ pub(crate) mod features;
 
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
+use sqlx_core::transaction::TransactionManager;
 
 pub(crate) use self::calls::Sqlx;
 pub(crate) use self::runtime::can_spawn;
@@ -73,9 +74,8 @@ mod runtime {
 /// sqlx's transaction depth, and the operations that change it.
 pub(crate) mod nesting {
     use sqlx::{Database, SqlStr};
-    use sqlx_core::transaction::TransactionManager;
 
-    use super::Sqlx;
+    use super::{Sqlx, TransactionManager as _};
 
     /// sqlx's depth: 0 outside a transaction, 1 in one, and 1 more for each savepoint.
     pub(crate) fn depth<DB: Database>(conn: &DB::Connection) -> usize {

@@ -15,7 +15,7 @@ use crate::databases::postgres::tx_state::{Sealing, TxState};
 use crate::databases::postgres::wait::Keepalives;
 use crate::util::erased::erased;
 use crate::util::sqlx_internals::detached::start;
-use crate::util::sqlx_internals::{Sqlx, nesting};
+use crate::util::sqlx_internals::nesting;
 
 /// Sends the seal and the delivery's events, and then lets sqlx commit the transaction that it has begun.
 pub(crate) async fn commit(
@@ -201,10 +201,10 @@ fn committed(result: &mut QueryResult, nonce: Option<i64>, before: usize) -> Res
 /// connection's next use reads.
 pub(crate) async fn send_rollback(conn: &mut PgConnection) {
     nesting::start_rollback::<Postgres>(conn);
-    start(Sqlx::<Postgres>::flush(conn));
+    start(conn.flush());
     // If the ROLLBACK was not sent at once, wait for it: the session must not stay "idle in transaction" until its next
     // use.
     if conn.should_flush() {
-        Sqlx::<Postgres>::flush(conn).await.ok();
+        conn.flush().await.ok();
     }
 }

@@ -1,4 +1,4 @@
-//! The one place that names sqlx's futures on a connection or a pool.
+//! Names sqlx's futures on a connection or a pool, wherever a box does not add to a delivery's allocations.
 //!
 //! Each of them contains sqlx's code for reading the server's answers, which a release build copies into every codegen unit
 //! that polls one. The methods of one type share a unit, so here that code is compiled once for each database.
@@ -8,7 +8,8 @@ use std::marker::PhantomData;
 use futures_util::future::BoxFuture;
 use sqlx::pool::PoolConnection;
 use sqlx::{Connection, Database, Pool, SqlStr};
-use sqlx_core::transaction::TransactionManager;
+
+use super::TransactionManager as _;
 
 type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
 
