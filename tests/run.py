@@ -5,6 +5,7 @@ cargo-nextest does not fit: it gives each test a process, and the tests of a sui
 """
 
 import argparse
+import hashlib
 import json
 import os
 import re
@@ -30,6 +31,8 @@ JOBS = int(os.environ.get("IDEM_TEST_JOBS", min(len(os.sched_getaffinity(0)) + 1
 LIMIT = 30 * 60
 # The folder in which each kind of step builds. Cargo locks it, so only one step at a time builds in each.
 FOLDERS = {"first": "", "suites": "", "checks": "checks", "builds": "programs", "commands": "programs"}
+# The files that users compile. After a change to one of them, `--resume` runs every step again.
+LIBRARIES = ["idem-*", "src", "Cargo.toml", "Cargo.lock"]
 # Linux shares the processors equally between sessions, and each server has one. So `nice` alone is not enough.
 LOW_PRIORITY = "[[ ! -w /proc/self/autogroup ]] || echo 19 >/proc/self/autogroup; renice 19 $$ >/dev/null"
 
@@ -60,6 +63,13 @@ class Step:
     def log(self) -> Path:
         return TARGET / "logs" / f"{self.part}.{self.name}.log"
 
+    def record(self) -> Path:
+        """The file that exists if the step's last run has passed. It has the libraries' hash at that time."""
+        return self.log().with_suffix(".passed")
+
+    def has_passed_with(self, libraries: str) -> bool:
+        return self.record().exists() and self.record().read_text() == libraries
+
     def waits_for(self, earlier: "Step") -> bool:
         if self.kind == "suites":
             return earlier.kind == "first" or (earlier.kind == "builds" and earlier.part == self.part)
@@ -69,6 +79,7 @@ class Step:
         script = f"{LOW_PRIORITY}; {self.command}" if self.kind in ("checks", "builds") else self.command
         variables = {"PROPTEST_RNG_SEED": "1", **variables, "CARGO_TARGET_DIR": str(TARGET / FOLDERS[self.kind])}
         self.started = time.monotonic()
+        self.record().unlink(missing_ok=True)
         with self.log().open("wb") as log:
             self.process = subprocess.Popen(
                 ["bash", "-c", script],
@@ -133,6 +144,15 @@ def has_changed(files: str) -> bool:
     """Whether the files that match this pattern differ from the last release's."""
     (last,) = os.listdir("tests/compat/api/releases")
     return subprocess.run(["git", "diff", "--quiet", last, "--", files], check=False).returncode != 0
+
+
+def hash_of_libraries() -> str:
+    names = subprocess.check_output(["git", "ls-files", "-z", "-co", "--exclude-standard", "--", *LIBRARIES], text=True)
+    digest = hashlib.sha256()
+    for file in sorted(map(Path, names.split("\0"))):
+        if file.is_file():
+            digest.update(f"{file}\0".encode() + file.read_bytes())
+    return digest.hexdigest()
 
 
 def is_named(step: Step, name: str) -> bool:
@@ -230,7 +250,7 @@ def clock(seconds: float) -> str:
     return f"{int(seconds) // 60}:{int(seconds) % 60:02}"
 
 
-def run(steps: list[Step]) -> bool:
+def run(steps: list[Step], libraries: str) -> bool:
     """Runs the steps, and prints the time of each and the output of those that fail. Returns whether all passed."""
     started = time.monotonic()
     (TARGET / "logs").mkdir(parents=True, exist_ok=True)
@@ -243,6 +263,8 @@ def run(steps: list[Step]) -> bool:
         print(f"\n== {len(steps)} steps, whose output is in {TARGET / 'logs'}\n  start    took  tests", flush=True)
         for step in run_all(steps, environments):
             ended.append(step)
+            if step.has_passed():
+                step.record().write_text(libraries)
             times = f"{clock(step.started - started):>7} {clock(step.seconds):>7}"
             print(f"{times} {step.tests() or '':>6}  {'ok' if step.has_passed() else 'FAILED':<6}  {step}", flush=True)
 
@@ -260,6 +282,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", default=["release"], help="tiers, parts or steps of tests/tiers.toml")
     parser.add_argument("--list", action="store_true", help="print their steps, and run nothing")
+    parser.add_argument("--resume", action="store_true", help="skip the steps that have passed with these libraries")
     parser.add_argument("--check", action="store_true", help="only check that each test target runs somewhere")
     arguments = parser.parse_args()
     os.chdir(ROOT)
@@ -270,11 +293,16 @@ def main() -> int:
     for name in arguments.names:
         if not any(is_named(step, name) for step in everything):
             parser.error(f"`{name}` is no tier, part or step: `--list` prints those of a release")
-    steps = with_build([step for step in everything if any(is_named(step, name) for name in arguments.names)])
+    steps = [step for step in everything if any(is_named(step, name) for name in arguments.names)]
+    libraries = hash_of_libraries()
+    if arguments.resume:
+        # The steps that come first are quick, or build what the others need.
+        steps = [step for step in steps if step.kind == "first" or not step.has_passed_with(libraries)]
+    steps = with_build(steps)
     if arguments.list:
         print(*steps, sep="\n")
         return 0
-    return 0 if run(steps) else 1
+    return 0 if run(steps, libraries) else 1
 
 
 if __name__ == "__main__":
