@@ -206,7 +206,8 @@ pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
     let mut concerns = Vec::new();
     if status.dead > 0 {
         let what = format!("{} could not be sent", count(status.dead, "event"));
-        let next_step = "Fix the cause of the error, then retry. Later events with the same key may be waiting.";
+        let next_step =
+            "Fix the cause of the error, then retry. Later events with the same ordering key may be waiting.";
         let concern = Concern::new("dead_events", what, next_step).counting(status.dead, false);
         concerns.push(concern.shown_by("idem outbox list --state dead", "/outbox?state=dead", "Unblock events"));
     }
@@ -235,7 +236,7 @@ pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
             next_step,
         ))
     } else if lag > LAG {
-        let next_step = "Unless its key is blocked, check the broker or run more relays.";
+        let next_step = "Unless its ordering key is blocked, check the broker or run more relays.";
         Some(Concern::new("outbox_lag", waited, next_step))
     } else {
         None

@@ -39,7 +39,7 @@ pub(crate) enum InboxAction {
     /// out.
     Run(MessageChangeArgs),
 
-    /// Delete messages, so that they never take effect and no longer block their keys
+    /// Delete messages, so that they never take effect and no longer block their ordering keys
     ///
     /// Asks for confirmation, and skips any message that a process has taken or tried in the meantime.
     Drop(MessageChangeArgs),
@@ -147,7 +147,7 @@ pub(crate) struct SendArgs {
     #[arg(long, value_name = "TYPE", default_value = "application/json")]
     pub(crate) content_type: String,
 
-    /// Messages with the same key run in order
+    /// The ordering key; messages with the same one run in order
     #[arg(long)]
     pub(crate) key: Option<String>,
 

@@ -49,7 +49,7 @@ pub(crate) enum OutboxAction {
     /// sent before, a receiver that has pruned its claim applies it again.
     Retry(EventChangeArgs),
 
-    /// Delete events, so that they are never sent and no longer block their keys
+    /// Delete events, so that they are never sent and no longer block their ordering keys
     ///
     /// Asks for confirmation, and skips events that only match the filter after the prompt. An event that a relay has
     /// already read may still be sent, unless it is a dead letter. With `--state sent`, deletes the copies.
@@ -58,8 +58,8 @@ pub(crate) enum OutboxAction {
     /// Put sent events back into the outbox, with their original ids
     ///
     /// Asks for confirmation. Needs the copies that `Relay::keep_sent` keeps. The events are queued behind newer events
-    /// with the same key. A receiver that still has an event's claim drops it; one that has pruned the claim applies it
-    /// again.
+    /// with the same ordering key. A receiver that still has an event's claim drops it; one that has pruned the claim
+    /// applies it again.
     Resend(EventQuestionArgs),
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct EventFilterArgs {
     #[arg(long = "id", value_name = "UUID")]
     pub(crate) ids: Vec<EventId>,
 
-    /// Only events with this key, as it is stored
+    /// Only events with this ordering key, as it is stored
     #[arg(long)]
     pub(crate) key: Option<String>,
 
@@ -129,7 +129,7 @@ impl EventFilterArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum EventState {
-    /// Waiting for a relay, or for an earlier event with the same key
+    /// Waiting for a relay, or for an earlier event with the same ordering key
     Waiting,
     /// Published with `not_before`
     Later,

@@ -141,7 +141,7 @@ pub(super) fn holder(visit: &Visit, entry: &Entry) -> Html {
     html! {
         @if let Some(holder) = &entry.held_up_by {
             @let copies = Params::single("inbox", &entry.queue).with("handler", holder);
-            p { "Held up by " a href=(visit.url_with("/inbox", &copies)) { (name(holder)) } ", which has an earlier message with the same key." }
+            p { "Held up by " a href=(visit.url_with("/inbox", &copies)) { (name(holder)) } ", which has an earlier message with the same ordering key." }
         }
     }
 }

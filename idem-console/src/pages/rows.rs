@@ -126,7 +126,7 @@ pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Html {
             @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
             div.meta {
                 @if event.topic() != event.name() { span { "to " (name(event.topic())) } }
-                @if let Some(key) = event.key() { span { "key " span.mono { (data(visit, key, 100)) } } }
+                @if let Some(key) = event.key() { span { "ordering key " span.mono { (data(visit, key, 100)) } } }
                 (time(event.published_at()))
                 @if let Some(due) = entry.due_at { span { "next attempt " (time(due)) } }
             }

@@ -9,11 +9,11 @@ use idem::internal::{Obstacle, Pattern};
 use idem::replicas::{Handler, Replicas};
 use sqlx::Pool;
 
-const NEXT_STEP: &str = "Check what the first message with that key is waiting for, such as a retry or a \
+const NEXT_STEP: &str = "Check what the first message with that ordering key is waiting for, such as a retry or a \
     long call. If the handler is only busy, make it faster, or spread its messages over more keys.";
 
-const NEXT_STEP_AFTER_SNOOZE: &str = "A job with that key keeps snoozing. Find it with `idem inbox list --state snoozed`, \
-    and check what it waits for. It must not wait for a later message with its own key.";
+const NEXT_STEP_AFTER_SNOOZE: &str = "A job with that ordering key keeps snoozing. Find it with `idem inbox list \
+    --state snoozed`, and check what it waits for. It must not wait for a later message with its own key.";
 
 /// A queue, and a handler unless the messages name none yet.
 type Owner = (String, Option<String>);

@@ -187,9 +187,9 @@ fn long_calls(replicas: &Replicas) -> Vec<Concern> {
         let (age, oldest) = calls.iter().max_by_key(|(age, call)| (age, &call.message_id))?;
         let name = both_names(&oldest.handler, handler);
         let what = format!("A call of {name} has been running for {}", duration(*age));
-        let next_step = "Later messages with the same key are waiting for it. Check whether it is waiting for a lock \
-            in the database. If not, give the handler a `timeout`: a short one if it hangs, or a long one if it is \
-            meant to take this long.";
+        let next_step = "Later messages with the same ordering key are waiting for it. Check whether it is waiting for \
+            a lock in the database. If not, give the handler a `timeout`: a short one if it hangs, or a long one if it \
+            is meant to take this long.";
         let concern = Concern::new("long_call", what, next_step).counting(calls.len() as u64, false);
         let concern = with_obstacle(concern, replicas, handler).about(replicas.handlers().take(&handler.to_owned()));
         Some(concern.because(Some(format!("the message is {}", oldest.message_id))))

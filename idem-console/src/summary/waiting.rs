@@ -174,8 +174,8 @@ impl Waiting {
                     let others: Vec<&str> = others.iter().map(String::as_str).collect();
                     what = format!("{what}, which holds up `{}`", others.join("` and `"));
                     next_step = format!(
-                        "{next_step} Later messages with the same keys wait until then. If they do not depend on \
-                         `{whose}`, route that handler with `on_lagging`."
+                        "{next_step} Later messages with the same ordering keys wait until then. If they do not depend \
+                         on `{whose}`, route that handler with `on_lagging`."
                     );
                 }
                 Concern::new("inbox_outage", what, &next_step)
@@ -197,7 +197,7 @@ impl Waiting {
             State::Behind if behind::is_long(group) && !self.explains_behind(group, replicas) => Concern::new(
                 "inbox_lag",
                 format!(
-                    "`{whose}` has {messages} waiting behind earlier ones with the same key, the oldest for {}",
+                    "`{whose}` has {messages} waiting behind earlier ones with the same ordering key, the oldest for {}",
                     text::duration(group.oldest)
                 ),
                 self.causes.next_step(replicas, group)?,

@@ -107,8 +107,8 @@ pub(crate) fn unordered_queue(consumer: &str, reader: &Reader, broker: &dyn Brok
     }
     let alternative = broker.ordered_alternative()?;
     let what = format!(
-        "the source `{consumer}` is meant to keep the order of each key, but the queue `{}` only keeps it within one process. Replicas, \
-         deploys and reconnections can reorder its messages",
+        "the source `{consumer}` is meant to keep the order for each ordering key, but the queue `{}` only keeps it \
+         within one process. Replicas, deploys and reconnections can reorder its messages",
         broker.capabilities().queue
     );
     let remedy = format!(

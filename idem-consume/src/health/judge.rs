@@ -166,7 +166,7 @@ impl Snapshot {
     /// Finds a key whose messages are stuck behind their first, even if other keys make progress.
     fn blocked_key(&self) -> Option<Condition> {
         let (wait, followers) = self.long_queues().find(|(wait, _)| !self.is_in_time(wait))?;
-        let subject = format!("a backlog of {followers} with the same key is waiting behind a message that");
+        let subject = format!("a backlog of {followers} with the same ordering key is waiting behind a message that");
         Some(self.blame(&subject, wait, wait.since))
     }
 
@@ -196,13 +196,14 @@ impl Snapshot {
             return None;
         }
         let (wait, followers) = queues().max_by_key(|(_, followers)| *followers)?;
-        let what = format!("a long call of `{}` keeps other keys waiting", wait.handler?);
+        let what = format!("a long call of `{}` keeps other ordering keys waiting", wait.handler?);
         let key = String::from_utf8_lossy(wait.key.as_ref()?).escape_debug().to_string();
         let cause = format!(
-            "{followers} later messages with the key `{}` fill the prefetch",
+            "{followers} later messages with the ordering key `{}` fill the prefetch",
             shown(&key)
         );
-        let remedy = "Give long jobs their own keys, route the handler with `on_lagging`, or raise the prefetch.";
+        let remedy =
+            "Give long jobs their own ordering keys, route the handler with `on_lagging`, or raise the prefetch.";
         Some(named(wait, &what, &cause, remedy))
     }
 

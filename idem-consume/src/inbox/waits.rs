@@ -307,7 +307,7 @@ impl<DB: Backend> Waits<DB> {
 
     fn warn_of_snapshot(&self) {
         let what = "an old snapshot is keeping the database from cleaning up the inbox's finished rows. While it stays \
-            open, the table grows, busy keys slow down, and some messages start a few seconds late";
+            open, the table grows, busy ordering keys slow down, and some messages start a few seconds late";
         let remedy = "find the session with the oldest `backend_xmin` in `pg_stat_activity`, such as a `pg_dump`, and \
             end it or run it on a copy of the database";
         self.status.warn(Some(Finding::warning("inbox", what, remedy)));

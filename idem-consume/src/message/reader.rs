@@ -114,8 +114,8 @@ impl Reader {
         self.id.check(capabilities)?;
         self.newest_id().check(capabilities)?;
         if capabilities.system == INBOX && matches!(self.order, Order::Field(_) | Order::Header(_)) {
-            let what = "an inbox orders messages by the key that they were sent with, and cannot keep any other order \
-                across processes. Remove `order`, and set the key with `Event::key` or `Webhook::key`";
+            let what = "an inbox orders messages by the ordering key that they were sent with, and cannot keep any \
+                other order across processes. Remove `order`, and set the key with `Event::key` or `Webhook::key`";
             return Err(Error::Settings(what.to_owned()));
         }
         let setting = match (self.envelope, &self.switch) {

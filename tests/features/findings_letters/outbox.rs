@@ -124,7 +124,7 @@ impl Walk {
         }
         transaction.commit().await.unwrap();
         wait(1).await;
-        let [unowned] = self.finds(["16 of the 16 key ranges"]).await;
+        let [unowned] = self.finds(["16 of the 16 ranges of ordering keys"]).await;
         assert_eq!(steps(&unowned), ["Outbox::relay"]);
 
         let hour = Duration::from_hours(1);

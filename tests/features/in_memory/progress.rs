@@ -219,7 +219,7 @@ async fn p16_a_long_retry_delay_is_healthy_until_it_blocks_another_message() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let reason = control.health().stall.unwrap().reason;
         assert!(
-            reason.contains("1 with the same key") && reason.contains("later"),
+            reason.contains("1 with the same ordering key") && reason.contains("later"),
             "{reason}"
         );
         tokio::time::resume();

@@ -257,7 +257,7 @@ async fn startup_is_refused_for_invalid_inbox_or_schedule_settings() {
     let by_field = world.inbox.consumer().order(Order::Field("/order")).on("#", mail);
     let elsewhere = Inbox::new(&world.fixture.pool(1).await, "billing").consumer();
     for (service, reason) in [
-        (world.service(by_field), "orders messages by the key"),
+        (world.service(by_field), "orders messages by the ordering key"),
         (world.service(elsewhere.on("#", mail)), "on another pool"),
         (service().schedule("nightly", "0 3 * * *"), "needs a route for it"),
         (service().schedule("book", "0 25 * * *"), "write it as in"),

@@ -214,7 +214,7 @@ async fn p16_a_standby_relay_is_unhealthy_while_the_lease_holder_leaves_events_u
     standby.is_healthy().await;
     let before = SystemTime::now();
     world.publish("a1").await;
-    assert!(standby.stalls("another relay is responsible for its key").await.since >= before);
+    assert!(standby.stalls("another relay is responsible for its ordering key").await.since >= before);
     world.run("UPDATE idem_leases SET ends_at = 0").await;
     world.empties().await;
     standby.is_healthy().await;

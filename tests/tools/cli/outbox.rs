@@ -73,7 +73,11 @@ async fn outbox_events_can_be_counted_listed_and_shown(db: Db) {
     assert_eq!(status, expected);
     has(
         &db.line("outbox status").done(),
-        &["oldest due   1d", "16 of the 16 key ranges", "--state dead"],
+        &[
+            "oldest due   1d",
+            "16 of the 16 ranges of ordering keys",
+            "--state dead",
+        ],
     );
     has(
         &db.line("outbox list --limit 2").done(),
@@ -100,7 +104,7 @@ async fn outbox_events_can_be_counted_listed_and_shown(db: Db) {
     has(
         &db.line("outbox show 1").done(),
         &[
-            "dead (retry or drop it; its key is blocked)",
+            "dead (retry or drop it; its ordering key is blocked)",
             "event-key: 7",
             "  a\\u{1b}[2J",
         ],

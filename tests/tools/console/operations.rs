@@ -521,7 +521,7 @@ async fn p18_a_replay_warns_of_later_messages_only_if_its_dead_letter_has_an_ord
     assert!(store.idem("dead show 1").done().contains("its ordering key"));
     assert!(!store.idem("dead show 3").done().contains("its ordering key"));
 
-    let warning = "Later messages with the same key may already have been applied";
+    let warning = "Later messages with the same ordering key may already have been applied";
     has(
         &store.idem("dead replay --all --dry-run").done(),
         &["ordering key (their ids are 1, 2).", warning],

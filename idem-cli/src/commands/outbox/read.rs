@@ -65,7 +65,7 @@ pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Repor
     if let unowned @ 1.. = status.ranges_without_owner {
         writeln!(
             out,
-            "{unowned} of the {RANGES} key ranges have no relay, so their events are not sent"
+            "{unowned} of the {RANGES} ranges of ordering keys have no relay, so their events are not sent"
         )
         .ok();
     }
@@ -189,10 +189,14 @@ pub(super) async fn show<DB: Backend>(
         State::Refused => "a relay will retry it",
         State::Dead => "retry or drop it",
         State::Sent => "a copy, which can be resent",
-        _ => "for a relay, or for an earlier event of its key",
+        _ => "for a relay, or for an earlier event of its ordering key",
     };
 
-    let holds = if entry.holds_key { "; its key is blocked" } else { "" };
+    let holds = if entry.holds_key {
+        "; its ordering key is blocked"
+    } else {
+        ""
+    };
     line("state", &format!("{} ({meaning}{holds})", entry.state));
     line("published", &events.time_and_age(event.published_at()));
     if let Some(due) = entry.due_at {

@@ -78,7 +78,7 @@ fn figures(status: Status) -> Html {
                     }
                 }
             }
-            (figure("Blocked keys", status.held_keys))
+            (figure("Blocked ordering keys", status.held_keys))
             (figure("Refused", status.refused))
             (figure("Dead", status.dead))
         }
@@ -104,10 +104,10 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
 
     Ok(html! {
         section.card id="blocked" {
-            div.head { h2 { "Blocked keys" } span.faint { "later events wait until the first is sent or dropped" } }
+            div.head { h2 { "Blocked ordering keys" } span.faint { "later events wait until the first is sent or dropped" } }
             ul.rows { @for row in &blocked { (row) } }
             @if status.held_keys > MOST_BLOCKED.into() {
-                p.pad.faint { "And " (count(status.held_keys - u64::from(MOST_BLOCKED), "more key")) ", under Refused and Dead." }
+                p.pad.faint { "And " (count(status.held_keys - u64::from(MOST_BLOCKED), "more ordering key")) ", under Refused and Dead." }
             }
         }
     })
@@ -143,7 +143,7 @@ fn filters(visit: &Visit, fields: &Params) -> Html {
         form.filters action=(visit.url("/outbox")) {
             (hidden_fields(&fields.only(&["state"])))
             input type="text" name="topic" value=[fields.get("topic")] placeholder="Topic" aria-label="Topic";
-            input type="text" name="key" value=[fields.get("key")] placeholder="Key" aria-label="Key";
+            input type="text" name="key" value=[fields.get("key")] placeholder="Ordering key" aria-label="Ordering key";
             button { "Filter" }
         }
     }

@@ -41,7 +41,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, position: i6
 
     let body = html! {
         (heading(Some((back, "Outbox")), &title, &actions(visit, &entry)))
-        @if entry.holds_key { (banner(Tone::Warn, "Later events with the same key wait until this one is sent or dropped.")) }
+        @if entry.holds_key { (banner(Tone::Warn, "Later events with the same ordering key wait until this one is sent or dropped.")) }
         div.columns {
             div {
                 @if let Some(error) = &entry.error { (error_card(visit, error)) }
@@ -87,7 +87,7 @@ fn facts(visit: &Visit, entry: &Entry, consumers: &[&str]) -> Html {
                     } else {
                         None
                     };
-                    (fact("Key", &html! { a.mono href=[url] { (data(visit, key, 300)) } }))
+                    (fact("Ordering key", &html! { a.mono href=[url] { (data(visit, key, 300)) } }))
                 }
                 (fact("Published", &exact_time(event.published_at())))
                 @if entry.attempts > 0 { (fact("Refusals", &html! { (entry.attempts) })) }

@@ -132,7 +132,9 @@ pub(super) async fn order<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> C
     let mut running = trial.start(Order::Key, WIDE, first_hangs);
     let is_done =
         |consumer: &RunningConsumer| consumer.has_seen((0..15).filter(|&number| number == 0 || number % 3 != 0), 1);
-    trial.until(&mut running, "the messages of other keys", is_done).await?;
+    trial
+        .until(&mut running, "the messages of other ordering keys", is_done)
+        .await?;
     let mut calls = trial.stop(running).await?;
     require_order(&calls)?;
 
@@ -152,7 +154,10 @@ fn require_order(calls: &[ClosureCall]) -> CheckResult {
     let mut done = Vec::new();
     for ClosureCall { number, .. } in calls.iter().filter(|call| call.act == Act::Succeed) {
         let is_next = number.checked_sub(3).is_none_or(|before| done.contains(&before));
-        require(is_next, format!("`sample-{number}` has overtaken a message of its key"))?;
+        require(
+            is_next,
+            format!("`sample-{number}` has overtaken a message of its ordering key"),
+        )?;
         done.push(*number);
     }
     Ok(())

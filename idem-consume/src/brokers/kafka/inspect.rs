@@ -52,7 +52,7 @@ fn difference(settings: &Settings, metadata: &Metadata) -> Option<Finding> {
         settings.topic, found.partitions, found.replicas
     );
     let remedy = "pass the topic's numbers to `declare`, or change the topic. Before you add partitions, let the \
-        consumers catch up, because keys then move to other partitions";
+        consumers catch up, because ordering keys then move to other partitions";
     Some(Finding::warning("broker", what, remedy))
 }
 

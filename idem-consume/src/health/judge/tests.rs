@@ -60,15 +60,15 @@ async fn p16_each_kind_of_stuck_work_raises_one_alarm_at_its_threshold_and_none_
         (vec![wait("", Place, 0), wait("", Call, 0)], vec![], 60, "red: no progress: a message is still in its handler"),
         (vec![wait("pay", Retry, 100)], vec![], 160, "red: no progress: a message is being retried"),
         (vec![wait("pay", Settlement, 0)], vec![], 60, "red: no progress: a message is waiting for its dead letter"),
-        (vec![wait("pay", Retry, 60), behind()], vec![], 0, "red: a backlog of 1 with the same key"),
-        (vec![export(0), behind()], vec![], 60, "red: a backlog of 1 with the same key"),
-        (vec![export(600), behind(), behind()], vec![], 600, "red: a backlog of 2 with the same key"),
+        (vec![wait("pay", Retry, 60), behind()], vec![], 0, "red: a backlog of 1 with the same ordering key"),
+        (vec![export(0), behind()], vec![], 60, "red: a backlog of 1 with the same ordering key"),
+        (vec![export(600), behind(), behind()], vec![], 600, "red: a backlog of 2 with the same ordering key"),
         (vec![], vec![backlog()], 30, "red: the broker is not delivering"),
         (vec![export(0)], vec![backlog()], 60, "red: other messages are waiting behind"),
         (vec![export(600)], vec![backlog()], 600, "red: other messages are waiting behind"),
         (vec![wait("pay", Retry, 600)], vec![backlog()], 60, "red: other messages are waiting behind"),
         (vec![export(600), behind(), behind()], vec![backlog()], 60,
-            "named: a long call of `export` keeps other keys waiting: 2 later messages with the key `ann\\n`"),
+            "named: a long call of `export` keeps other ordering keys waiting: 2 later messages with the ordering key `ann\\n`"),
     ];
     for (row, (messages, others, second, expected)) in table.into_iter().enumerate() {
         let at = |second| alarms(&snapshot(second, messages.clone(), others.clone()));

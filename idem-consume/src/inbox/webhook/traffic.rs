@@ -206,7 +206,7 @@ impl Traffic {
         self.warn(Finding::warning(
             KEY,
             what,
-            "correct the pointer in `Webhook::key`. If these messages have no key, call `waive(\"webhook-key\")`",
+            "correct the pointer in `Webhook::key`. If these messages have no ordering key, call `waive(\"webhook-key\")`",
         ));
     }
 

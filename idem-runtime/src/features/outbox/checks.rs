@@ -107,8 +107,8 @@ fn lag(status: Status) -> Option<Finding> {
         return Some(Finding::warning(
             "outbox-owner",
             format!(
-                "an event has been due for {waited} and is still not sent, and {} of the {RANGES} key ranges in the \
-                 outbox have no relay",
+                "an event has been due for {waited} and is still not sent, and {} of the {RANGES} ranges of ordering \
+                 keys in the outbox have no relay",
                 status.ranges_without_owner
             ),
             "run `Outbox::relay` in one of your programs; or, if one is running, check its errors",
@@ -124,8 +124,8 @@ fn lag(status: Status) -> Option<Finding> {
             "an event has been due for {waited} and is still not sent, although relays are running. Once it is older \
              than their `max_age`, it becomes a dead letter"
         ),
-        "find it with `idem outbox list`; if no earlier event blocks its key, check the broker and the relays' \
-         errors, or run more relays",
+        "find it with `idem outbox list`; if no earlier event blocks its ordering key, check the broker and the \
+         relays' errors, or run more relays",
     ))
 }
 

@@ -82,7 +82,7 @@ pub(crate) async fn shared_leases<DB: Backend>(conn: &mut DB::Connection) -> sql
     Ok(Some(Finding::error(
         "search-path",
         format!(
-            "the outbox in `{own}` uses the leases in `{shared}`, as may that of another schema; their relays then divide the keys among themselves, and the events of the other keys are never sent"
+            "the outbox in `{own}` uses the leases in `{shared}`, as may that of another schema; their relays then divide the ordering keys among themselves, and the events of the other keys are never sent"
         ),
         format!("`CREATE TABLE {own}.idem_leases (LIKE {shared}.idem_leases INCLUDING ALL)`, with the same privileges"),
     )))

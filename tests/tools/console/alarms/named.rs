@@ -27,10 +27,10 @@ async fn until_named(stage: &Stage, monitor: &Monitor, reason: &str) -> Concern 
 
 #[tokio::test]
 async fn p22_a_key_that_fills_the_prefetch_behind_a_long_call_is_named_with_its_handler() {
-    let mut reason = "the key `ann`";
+    let mut reason = "the ordering key `ann`";
     if std::env::var_os("IDEM_TEST_HIDE").is_some() {
         idem::observe::hide_keys();
-        reason = "the key `(hidden)`";
+        reason = "the ordering key `(hidden)`";
     }
     let stage = Stage::new().await;
     let routes = stage.consumer().max_bytes(30_000).on("export", export).on("pay", pay);

@@ -49,12 +49,12 @@ async fn servers(conn: &mut MySqlConnection) -> sqlx::Result<Option<Finding>> {
     Ok(Some(Finding::warning(
         "outbox-order",
         format!(
-            "`{}` is {}, so several servers may be numbering the outbox's events. Events with the same key may be sent \
-             out of order if they are published on different nodes. In a cluster of several nodes, the relay also \
-             cannot advance its position, so its reads slow down while an old snapshot is open",
+            "`{}` is {}, so several servers may be numbering the outbox's events. Events with the same ordering key \
+             may be sent out of order if they are published on different nodes. In a cluster of several nodes, the \
+             relay also cannot advance its position, so its reads slow down while an old snapshot is open",
             row.text(0)?,
             row.text(1)?
         ),
-        "keep the outbox on a single server with `auto_increment_increment = 1`; or publish each key's events on one node; or let receivers restore the order with `version`",
+        "keep the outbox on a single server with `auto_increment_increment = 1`; or publish each ordering key's events on one node; or let receivers restore the order with `version`",
     )))
 }

@@ -16,8 +16,8 @@ pub(super) async fn examine(conn: &mut PgConnection) -> sqlx::Result<Vec<Finding
         findings.push(Finding::error(
             "outbox-order",
             format!(
-                "each session caches {cache} of the outbox's positions, so events with the same key are sent out of \
-                 order"
+                "each session caches {cache} of the outbox's positions, so events with the same ordering key are sent \
+                 out of order"
             ),
             format!("`ALTER SEQUENCE {sequence} CACHE 1`"),
         ));

@@ -190,7 +190,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         let counts = self.connection.select("count the blocks", select, read).await?.pop();
         self.blocks = counts.map(|[.., all]| all.unsigned_abs());
         let kinds = [
-            "keys that are halted by a dead letter, until it is retried or discarded",
+            "ordering keys that are halted by a dead letter, until it is retried or discarded",
             "events that back off after a refusal",
             "events that wait for their `not_before`",
         ];
@@ -254,7 +254,7 @@ fn reason<DB: Backend>(event: &WatchedEvent, ranges: &Ranges<'_, DB>, lanes: &La
     let error = event.error.clone().or_else(|| lanes.outages.error(&event.topic));
     let cause = error.unwrap_or_else(|| {
         let cause = if ranges.lease_of(event.key_hash).is_none() {
-            "another relay is responsible for its key, but is not sending it. Check that relay, or stop it"
+            "another relay is responsible for its ordering key, but is not sending it. Check that relay, or stop it"
         } else if lanes.known.contains_key(&event.position) {
             "the broker has not responded"
         } else {

@@ -111,11 +111,11 @@ impl EventPlan {
                 &["An event whose copy is dropped cannot be resent."]
             }
             EventAction::Drop => &[
-                "A dropped event is deleted permanently, and later events with the same key are sent without it.",
+                "A dropped event is deleted permanently, and later events with the same ordering key are sent without it.",
                 "An event that a relay has already read may still be sent, unless it is a dead letter.",
             ],
             EventAction::Resend => &[
-                "The events go back into the outbox under the same ids, behind newer events with the same key.",
+                "The events go back into the outbox under the same ids, behind newer events with the same ordering key.",
                 "A receiver that still has an event's claim ignores it. One that has pruned the claim applies it again.",
             ],
         };

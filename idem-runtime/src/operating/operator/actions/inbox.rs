@@ -90,7 +90,7 @@ impl InboxPlan {
             }
             (InboxAction::Run, _) => vec![POLL.to_owned(), format!("Some of them are paused, and wait {PAUSE}")],
             (InboxAction::Drop, _) => vec![
-                "A dropped message is deleted permanently, and later messages with the same key run without it."
+                "A dropped message is deleted permanently, and later messages with the same ordering key run without it."
                     .to_owned(),
                 "Dropping does not undo any effects, and does not stop another copy that its sender delivers later."
                     .to_owned(),

@@ -240,8 +240,8 @@ pub(crate) fn out_of_order(ids: &[i64]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "This replays {} with an ordering key ({} {}). Later messages with the same key may already have been applied, and \
-         the replay can overwrite what they wrote.",
+        "This replays {} with an ordering key ({} {}). Later messages with the same ordering key may already have been \
+         applied, and the replay can overwrite what they wrote.",
         counted(ids.len() as u64, "dead letter"),
         if ids.len() == 1 { "its id is" } else { "their ids are" },
         listed(ids)
