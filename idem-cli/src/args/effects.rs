@@ -33,7 +33,7 @@ pub(crate) enum EffectsAction {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only effects with this status; earlier keys are only listed as `replaced` [default: all but applied]
+    /// Only effects with this status; earlier idempotency keys are only listed as `replaced` [default: all but applied]
     #[arg(long, value_enum)]
     pub(crate) status: Option<EffectStatus>,
 
@@ -49,7 +49,7 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "EFFECTS", default_value_t = 30, value_parser = value_parser!(u32).range(1..))]
     pub(crate) limit: u32,
 
-    /// Start after the effect with this key, for the next page
+    /// Start after the effect with this idempotency key, for the next page
     #[arg(long, value_name = "KEY")]
     pub(crate) after: Option<EffectKey>,
 }
@@ -60,8 +60,8 @@ pub(crate) struct SettleArgs {
     #[arg(required_unless_present_any = ["consumer", "status", "effect"], conflicts_with_all = ["consumer", "status", "effect"])]
     pub(crate) key: Option<EffectKey>,
 
-    /// Instead of a key, settle many effects of this handler: with --not-done and --status, or with --undone, --effect, --since and
-    /// --until
+    /// Instead of an idempotency key, settle many effects of this handler: with --not-done and --status, or with
+    /// --undone, --effect, --since and --until
     #[arg(
         long,
         visible_alias = "handler",
@@ -117,7 +117,8 @@ pub(crate) struct OutcomeArgs {
     #[arg(long, value_name = "JSON", value_parser = json)]
     pub(crate) done: Option<serde_json::Value>,
 
-    /// The effect did not happen and never will: call the provider again, with a fresh request and a new key
+    /// The effect did not happen and never will: call the provider again, with a fresh request and a new idempotency
+    /// key
     #[arg(long)]
     pub(crate) not_done: bool,
 
@@ -137,11 +138,12 @@ fn json(text: &str) -> Result<serde_json::Value, String> {
 pub(crate) enum EffectStatus {
     /// A worker is calling the provider, or has just received the result
     InFlight,
-    /// A call got no response; the next delivery retries it with the same key
+    /// A call got no response; the next delivery retries it with the same idempotency key
     Unanswered,
     /// The effect may have happened, and cannot safely be retried
     Uncertain,
-    /// The effect may have happened, and cannot safely be retried because the provider may have forgotten the key
+    /// The effect may have happened, and cannot safely be retried because the provider may have forgotten the
+    /// idempotency key
     TooOld,
     /// The effect happened, but its message has not been processed
     Stranded,
@@ -149,7 +151,7 @@ pub(crate) enum EffectStatus {
     NotDone,
     /// The effect's message has been processed
     Applied,
-    /// A newer key has replaced this one
+    /// A newer idempotency key has replaced this one
     Replaced,
 }
 

@@ -32,8 +32,8 @@ async fn find<DB: Backend>(database: &Database<DB>, key: EffectKey) -> Result<En
     let entry = Ledger::new(&database.pool).show(&key).await;
     entry.map_err(database.explain(READ))?.ok_or_else(|| {
         let what =
-            format!("no effect has the key {key}. The effect may have a newer key by now, or it may have been pruned");
-        Failure::new(Code::No, what).remedy("`idem effects list` shows the keys")
+            format!("no effect has the idempotency key {key}. The effect may have a newer key by now, or it may have been pruned");
+        Failure::new(Code::No, what).remedy("`idem effects list` shows the idempotency keys")
     })
 }
 

@@ -131,7 +131,10 @@ fn describe(step: Step<'_>) -> String {
             CallOutcome::Skipped => format!("skipped {}, as a duplicate or an old version", message.message_type),
             _ => format!("dead-lettered {}", message.message_type),
         },
-        Step::Effect(entry) => format!("called {} with the key {} ({})", entry.effect, entry.key, entry.status),
+        Step::Effect(entry) => format!(
+            "called {} with the idempotency key {} ({})",
+            entry.effect, entry.key, entry.status
+        ),
         Step::Attempts(attempts) => {
             let used = text::count((attempts.failures + attempts.crashes).into(), "attempt", "attempts");
             with_error(

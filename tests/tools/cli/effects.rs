@@ -129,5 +129,5 @@ async fn prune_removes_external_call_records_together_with_their_claims(db: Db) 
         &["removed 1 claim", "1 effect removed"],
     );
     db.line(&format!("effects show {key}"))
-        .fails(1, &["no effect has the key"]);
+        .fails(1, &["no effect has the idempotency key"]);
 }

@@ -71,11 +71,11 @@ fn status(entry: &Entry) -> String {
         }
         Status::Stranded if entry.is_for_request => "the effect happened, but its request has to be repeated",
         Status::InFlight => "a worker is calling the provider, or has just received the result",
-        Status::Unanswered => "the next delivery repeats the call with the same key",
+        Status::Unanswered => "the next delivery repeats the call with the same idempotency key",
         Status::Stranded => "the effect happened, but its message has not been processed",
         Status::NotDone => "the next delivery calls the provider again",
         Status::Applied => "its message has been processed",
-        Status::Replaced => "a newer key has replaced this one",
+        Status::Replaced => "a newer idempotency key has replaced this one",
         _ => "the effect may have happened; check with the provider, then settle it",
     };
 

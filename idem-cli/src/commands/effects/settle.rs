@@ -41,7 +41,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     // If the library refuses the change, the hint for that kind of refusal is added to its message.
     let show = format!("`idem effects show {key}` shows it");
     let hints = [
-        (ObjectionKind::Missing, "`idem effects list` shows the keys"),
+        (ObjectionKind::Missing, "`idem effects list` shows the idempotency keys"),
         (ObjectionKind::Doubtful, "to do so, add `--replace`"),
         (ObjectionKind::Changed, &show),
     ];

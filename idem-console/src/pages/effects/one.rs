@@ -17,7 +17,7 @@ use crate::visit::Visit;
 
 async fn find<DB: Backend>(app: &App<DB>, key: EffectKey) -> Result<Entry, Problem> {
     let remedy = "The key may belong to another deployment, or the pruner may have removed the effect.";
-    let missing = || Problem::not_found("There is no effect with this key", remedy);
+    let missing = || Problem::not_found("There is no effect with this idempotency key", remedy);
     app.ledger.show(&key).await?.ok_or_else(missing)
 }
 
@@ -119,16 +119,16 @@ fn meaning(entry: &Entry) -> &'static str {
         }
         Status::InFlight => "A worker is calling the provider.",
         Status::Unanswered => {
-            "A call got no response. The next delivery repeats this request with the same key, which is safe. If the request is \
-             wrong, pause the handler, and settle the effect as not done."
+            "A call got no response. The next delivery repeats this request with the same idempotency key, which is \
+             safe. If the request is wrong, pause the handler, and settle the effect as not done."
         }
         Status::TooOld => {
-            "The call may have gone through, and the provider may have forgotten its key. Check with the provider."
+            "The call may have gone through, and the provider may have forgotten its idempotency key. Check with the provider."
         }
         Status::Stranded => "The call went through, but the message was not processed. Replay it, or undo the effect.",
         Status::NotDone => "The effect did not happen. The next delivery or replay calls the provider again.",
         Status::Applied => "The message has been processed. There is nothing to do.",
-        Status::Replaced => "Nothing happened under this key, and a newer key has replaced it.",
+        Status::Replaced => "Nothing happened under this idempotency key, and a newer key has replaced it.",
         _ => "The call may have gone through, and cannot safely be repeated. Check with the provider.",
     }
 }

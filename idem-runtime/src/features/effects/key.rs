@@ -174,7 +174,7 @@ impl From<EffectKey> for uuid::Uuid {
 
 /// A text that is not an [`EffectKey`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an effect's key is 26 letters and digits, or a hyphenated UUID")]
+#[error("an effect's idempotency key is 26 letters and digits, or a hyphenated UUID")]
 #[non_exhaustive]
 pub struct InvalidEffectKey;
 

@@ -214,14 +214,14 @@ fn describe(plans: &[SettlementPlan], settlement: &Settlement) -> String {
     }
     let [consequence, warning] = if is_undone {
         [
-            "Each of these effects is called again when its message runs, with a fresh request and a new key. The handler's other \
-             effects keep their results.",
+            "Each of these effects is called again when its message runs, with a fresh request and a new idempotency \
+             key. The handler's other effects keep their results.",
             "This undoes nothing at the provider. Cancel these calls there, or their effects happen twice.",
         ]
     } else {
         [
-            "Each message's next delivery builds its request afresh, and calls the provider with a new key. Dead letters are marked \
-             for replay.",
+            "Each message's next delivery builds its request afresh, and calls the provider with a new idempotency \
+             key. Dead letters are marked for replay.",
             "A call that timed out has often gone through. If one has, its effect happens twice.",
         ]
     };

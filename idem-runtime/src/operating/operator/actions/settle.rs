@@ -94,16 +94,16 @@ impl Settlement {
     pub fn consequence(&self, entry: &Entry) -> &'static str {
         match self {
             Self::Done(_) | Self::Replace(_) if entry.is_replaced => {
-                "The effect has a newer key by now, so the handler never gets this result. The effect becomes \
-                 stranded, and its message does not call the provider again until you have undone the effect."
+                "The effect has a newer idempotency key by now, so the handler never gets this result. The effect \
+                 becomes stranded, and its message does not call the provider again until you have undone the effect."
             }
             Self::Done(_) | Self::Replace(_) if entry.is_for_request => {
                 "The provider is not called again. If the request is repeated, the handler gets your result, in place \
                  of any earlier answer."
             }
             Self::NotDone if entry.is_for_request => {
-                "If the request is repeated, the provider is called again, with a new key. If the earlier call went \
-                 through after all, or goes through later, the effect happens twice."
+                "If the request is repeated, the provider is called again, with a new idempotency key. If the earlier \
+                 call went through after all, or goes through later, the effect happens twice."
             }
             Self::Replace(_) => {
                 "The provider is not called again, and the handler gets your result instead of the earlier answer. If \
@@ -114,13 +114,13 @@ impl Settlement {
                  through after all, the effect never happens."
             }
             Self::NotDone => {
-                "The provider is called again, with a fresh request and a new key. If the earlier call went through after \
-                 all, or goes through later, the effect happens twice."
+                "The provider is called again, with a fresh request and a new idempotency key. If the earlier call \
+                 went through after all, or goes through later, the effect happens twice."
             }
             Self::Undone => {
                 "This only records that you have undone it, for example by a refund; it undoes nothing itself. If the \
                  message is delivered again, or its dead letter is replayed on its own, the provider is called again \
-                 with a new key."
+                 with a new idempotency key."
             }
         }
     }
@@ -269,7 +269,7 @@ impl<DB: Backend> Actions<DB> {
         let Some((entry, stamp)) = select(&self.pool, &query(key, &status), read).await?.pop() else {
             let remedy = "the key may belong to another deployment, or the pruner may have removed the effect";
             return Err(ObjectionKind::Missing
-                .because(format!("no effect has the key {key}"), remedy)
+                .because(format!("no effect has the idempotency key {key}"), remedy)
                 .into());
         };
         let mut tx = Transaction::begin(&self.pool).await?;

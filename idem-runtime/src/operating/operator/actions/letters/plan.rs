@@ -251,8 +251,8 @@ pub(crate) fn out_of_order(ids: &[i64]) -> Option<String> {
 /// Builds the warning for a dead letter that is replayed although one of its effects was undone.
 pub(crate) fn repeats_undone(id: &str) -> String {
     format!(
-        "An effect of dead letter {id} was undone, and the replay calls it again with a new key. A refunded customer \
-         is charged again."
+        "An effect of dead letter {id} was undone, and the replay calls it again with a new idempotency key. A \
+         refunded customer is charged again."
     )
 }
 
