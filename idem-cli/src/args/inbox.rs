@@ -79,7 +79,7 @@ pub(crate) struct MessageFilterArgs {
     #[arg(long)]
     pub(crate) id: Option<String>,
 
-    /// Only the messages of this inbox, or of the consumer with this name
+    /// Only the messages of this inbox, or of the source with this name
     #[arg(long, value_name = "NAME")]
     inbox: Option<String>,
 

@@ -7,7 +7,7 @@ use crate::summary::concern::Concern;
 use crate::text::{MOST_COUNTED, at_least, count};
 
 pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked dead letters within seconds. If they stay \
-    marked, start your service, or run `DeadLetters::worker` for their consumer.";
+    marked, start your service, or run `DeadLetters::worker` for their consumer name.";
 
 /// Adds up counts that stop at [`MOST_COUNTED`], and says whether any of them has reached that limit.
 fn total(counts: impl Iterator<Item = u64> + Clone) -> (u64, bool) {

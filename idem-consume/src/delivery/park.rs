@@ -48,7 +48,7 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     pub(super) async fn store_copies(&self, copies: Option<Vec<NewCopy>>) -> Result<(), String> {
         let (Some(store), Some(copies)) = (self.shared.store(), copies) else {
-            return Err("the consumer has no inbox".to_owned());
+            return Err("the source has no inbox".to_owned());
         };
         store.put(self.parcel(Purpose::Wait(copies))).await
     }

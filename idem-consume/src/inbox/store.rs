@@ -91,7 +91,7 @@ impl<DB: Backend> DatabaseStore<DB> {
 
     fn waits(&self) -> Result<&Waits<DB>, String> {
         let waits = self.waits.as_deref();
-        waits.ok_or_else(|| "the consumer has no inbox".to_owned())
+        waits.ok_or_else(|| "the source has no inbox".to_owned())
     }
 }
 

@@ -201,7 +201,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     pub async fn send(&mut self, id: &str, event: Event) {
         let consumer = match (&self.own_inbox, &self.consumers[..]) {
             (Some(name), _) | (None, [(name, _)]) => name.clone(),
-            (None, all) => panic!("the service has {} consumers; use `send_to`", all.len()),
+            (None, all) => panic!("the service has {} sources; use `send_to`", all.len()),
         };
         self.send_to(&consumer, id, event).await;
     }
@@ -223,7 +223,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
                 let stored = Queue::new(&self.pool, consumer).put(&[message]).await;
                 require("take the message", stored);
             }
-            None => panic!("the service has no consumer `{consumer}`"),
+            None => panic!("the service has no source `{consumer}`"),
         }
     }
 

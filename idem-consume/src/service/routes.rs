@@ -213,9 +213,9 @@ impl<DB: Backend, S> Routes<DB, S> {
             for earlier in declared().take(index).filter(|other| other.consumer == later.consumer) {
                 if std::ptr::eq(earlier, later) {
                     return Err(format!(
-                        "two instances of the generic handler `{}` get the same messages and share the consumer `{}`, so \
-                         the second would skip every message as a duplicate. To fix that, route each type of message to \
-                         only one of them",
+                        "two instances of the generic handler `{}` get the same messages and share the consumer name \
+                         `{}`, so the second would skip every message as a duplicate. To fix that, route each type of \
+                         message to only one of them",
                         later.name, later.consumer
                     ));
                 }
@@ -227,8 +227,8 @@ impl<DB: Backend, S> Routes<DB, S> {
                     ", or call `allow_shared_consumers()` if their keys never have the same value"
                 };
                 return Err(format!(
-                    "`{}` and `{}` get the same messages and share the consumer `{}`, so the second would skip every \
-                     message as a duplicate. To fix that, give each handler its own `consumer`{remedy}",
+                    "`{}` and `{}` get the same messages and share the consumer name `{}`, so the second would skip \
+                     every message as a duplicate. To fix that, give each handler its own `consumer`{remedy}",
                     earlier.name, later.name, later.consumer
                 ));
             }

@@ -76,8 +76,8 @@ impl Interest {
         // Only a stream with Interest retention has `filters`, which are the subjects that its consumers take.
         let verdict = if interest.filters.is_some() && !interest.covers(subject) {
             Err(PublishError::refused(format!(
-                "the stream `{stream}` has Interest retention and no consumer for `{subject}`, so it would drop the \
-                 event; create the consumer"
+                "the stream `{stream}` has Interest retention and no NATS consumer for `{subject}`, so it would drop \
+                 the event; create the consumer"
             )))
         } else {
             Ok(())

@@ -176,9 +176,9 @@ impl StoreCollision {
         };
         let shown: Vec<&str> = self.stores.iter().take(SHOWN).map(String::as_str).collect();
         format!(
-            "this process serves {} stores (schemas or databases) {name}: {}{}. Messages with the same consumer and \
-             key get the same idempotency keys and event ids in all of them, so providers and receivers drop all but \
-             the first",
+            "this process serves {} stores (schemas or databases) {name}: {}{}. Messages with the same consumer name \
+             and key get the same idempotency keys and event ids in all of them, so providers and receivers drop all \
+             but the first",
             self.stores.len(),
             shown.join(", "),
             if self.stores.len() > SHOWN { ", …" } else { "" },

@@ -151,7 +151,7 @@ pub(crate) async fn switch_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> An
     let missing = || {
         Problem::not_found(
             "This loop cannot be paused",
-            "Only the consumers of this process can be paused.",
+            "Only the sources of this process can be paused.",
         )
     };
 

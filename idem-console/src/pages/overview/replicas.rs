@@ -32,7 +32,7 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Grou
     html! {
         @if !summaries.is_empty() || !replicas.pauses.is_empty() {
             section.card id="consumers" {
-                div.head { h2 { "Consumers" } span.faint { "on all replicas; a backlog may be larger than its broker reports" } }
+                div.head { h2 { "Sources" } span.faint { "on all replicas; a backlog may be larger than its broker reports" } }
                 ul.rows {
                     @for service in services {
                         @let own: Vec<&Summary> = summaries.iter().filter(|summary| summary.address.service == *service).collect();

@@ -41,8 +41,8 @@ impl InstanceGuard {
         if !IN_USE.lock().insert(instance.clone()) {
             let Settings { group, topic, .. } = settings;
             return Err(Error::Settings(format!(
-                "two consumers of this process have the `group.instance.id` `{id}` in the group `{group}`, so Kafka \
-                 would fence one of them; give each its own, such as `{id}-{topic}`"
+                "two Kafka consumers of this process have the `group.instance.id` `{id}` in the group `{group}`, so \
+                 Kafka would fence one of them; give each its own, such as `{id}-{topic}`"
             )));
         }
         *held = Some(instance);

@@ -32,7 +32,7 @@ use crate::error::{Error, describe};
 const TICK: Duration = Duration::from_millis(100);
 
 const RECEIVE: &str = "receive from Kafka";
-const NOT_JOINED: &str = "this consumer has not joined its group";
+const NOT_JOINED: &str = "this Kafka consumer has not joined its group";
 
 /// The consumer client's context. It runs the polling loop, and receives librdkafka's callbacks.
 pub(super) struct Member {

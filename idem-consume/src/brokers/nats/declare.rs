@@ -54,7 +54,7 @@ impl Topology {
 
         let stream = self.declare_stream(context, wanted, status).await?;
         let consumer = stream.get_or_create_consumer(&self.durable, self.declared_consumer());
-        let action = format!("declare the consumer `{}`", self.durable);
+        let action = format!("declare the NATS consumer `{}`", self.durable);
         let consumer = consumer.await.map_err(Error::cannot(action))?;
 
         // An existing stream or consumer keeps its settings. Each of the three values below is `Some` only if it was

@@ -60,7 +60,7 @@ impl fmt::Display for Gap {
         }
         write!(
             f,
-            " between the sequences {first} and {last} expired or were removed before the consumer had read them"
+            " between the sequences {first} and {last} expired or were removed before the NATS consumer had read them"
         )
     }
 }

@@ -115,12 +115,12 @@ fn check_settings(stream: &stream::Config, consumer: &consumer::Config, is_missi
         ),
         (
             needs_interest && is_missing,
-            "the stream's retention is Interest, so it keeps no message for this consumer until the consumer exists",
-            "create the consumer before the producers start",
+            "the stream's retention is Interest, so it keeps no message for this NATS consumer until the consumer exists",
+            "create the NATS consumer before the producers start",
         ),
         (
             needs_interest && !consumer.inactive_threshold.is_zero(),
-            "after its `InactiveThreshold`, the consumer is deleted, and this Interest stream then drops its messages",
+            "after its `InactiveThreshold`, the NATS consumer is deleted, and this Interest stream then drops its messages",
             "remove the consumer's `InactiveThreshold`",
         ),
     ];

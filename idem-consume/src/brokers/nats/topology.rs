@@ -74,7 +74,7 @@ impl Topology {
         let durable = &self.durable;
         self.find_durable(context).await?.ok_or_else(|| {
             let action =
-                format!("find the consumer `{durable}` of the stream `{stream}`; create it, or call `declare(…)`");
+                format!("find the NATS consumer `{durable}` of the stream `{stream}`; create it, or call `declare(…)`");
             Error::cannot(action)("the server has no such consumer")
         })
     }

@@ -115,8 +115,8 @@ impl<DB: Backend> Letters<'_, DB> {
                     "{letters} marked for replay, but no replayer has tried any in the last minute. Marked dead \
                      letters never expire"
                 ),
-                "run `idem::DeadLetters::worker` for this consumer. If they were only just marked, wait for its next \
-                 run",
+                "run `idem::DeadLetters::worker` for this consumer name. If they were only just marked, wait for its \
+                 next run",
             )
         }))
     }
