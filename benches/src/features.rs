@@ -18,7 +18,7 @@ use crate::database::{Kind, Pool, Scratch, Setup, on};
 use crate::report::spread;
 use crate::settings::setting;
 
-const FEATURES: [(&str, Feature); 10] = [
+const FEATURES: [(&str, Feature); 12] = [
     ("plain", Feature::Plain),
     ("replay", Feature::Replay),
     ("version", Feature::Version),
@@ -28,6 +28,8 @@ const FEATURES: [(&str, Feature); 10] = [
     ("repeated-request", Feature::RepeatedRequest),
     ("webhook", Feature::Webhook),
     ("job", Feature::Job),
+    ("delayed-job", Feature::DelayedJob),
+    ("cancelled-job", Feature::CancelledJob),
     ("1000-jobs", Feature::ManyJobs),
 ];
 

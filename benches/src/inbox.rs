@@ -3,6 +3,7 @@
 mod backlog;
 mod fairness;
 mod pg_boss;
+mod waiting;
 
 use std::time::{Duration, Instant};
 
@@ -69,6 +70,8 @@ const PG_BOSS: &str = "pg-boss";
 const LATENCY: &str = "latency";
 /// The word that selects that time beside another handler's backlog.
 const FAIRNESS: &str = "fairness";
+/// The word that selects delays, snoozes and a shared rate.
+const WAITING: &str = "waiting";
 
 #[derive(Clone, Copy)]
 enum Way {
@@ -82,7 +85,10 @@ enum Way {
 }
 
 pub(crate) fn words() -> impl Iterator<Item = &'static str> {
-    CONTENDERS.iter().map(|(word, ..)| *word).chain([LATENCY, FAIRNESS])
+    CONTENDERS
+        .iter()
+        .map(|(word, ..)| *word)
+        .chain([WAITING, LATENCY, FAIRNESS])
 }
 
 pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
@@ -100,6 +106,9 @@ pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
         for delay in [Duration::ZERO, Duration::from_millis(1)] {
             Box::pin(rates(scratch, admin, chosen, delay)).await?;
         }
+    }
+    if is_chosen(WAITING, words(), chosen) {
+        Box::pin(waiting::run(scratch, admin, &payments(scaled(4000)?))).await?;
     }
     if is_chosen(LATENCY, words(), chosen) {
         let pool = connect(scratch, Setup::of(CONNECTIONS + RESERVE)).await?;

@@ -19,6 +19,9 @@ const CLAIM_REQUEST: &str = "INSERT INTO processed_messages (consumer, message_i
 const STORE: &str = "UPDATE processed_messages SET result = $1 WHERE consumer = 'bench' AND message_id = $2";
 const STORED: &str = "SELECT CAST(result AS text) FROM processed_messages WHERE consumer = 'bench' AND message_id = $1";
 const ENQUEUE: &str = "INSERT INTO own_queue (id, kind, payload) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
+const DELAY: &str = "INSERT INTO own_queue (id, kind, payload, at) VALUES ($1, $2, $3, '2037-01-01 00:00:00') \
+    ON CONFLICT DO NOTHING";
+const CANCEL: &str = "DELETE FROM own_queue WHERE id = $1";
 
 /// Creates the tables, starts the HTTP server, and returns its address.
 pub(super) async fn serve<DB: Sql>(pool: &Pool<DB>, servers: &mut JoinSet<Result<()>>) -> Result<String> {
@@ -57,6 +60,13 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, feature: Feature, order: &Ord
     let mut tx = pool.begin().await?;
     match feature {
         Feature::Job => enqueue::<DB>(&mut tx, order).await?,
+        Feature::DelayedJob => delay::<DB>(&mut tx, order).await?,
+        Feature::CancelledJob => {
+            delay::<DB>(&mut tx, order).await?;
+            tx.commit().await?;
+            tx = pool.begin().await?;
+            ensure!(DB::execute(&mut tx, CANCEL, &[&order.id]).await? == 1);
+        }
         Feature::ManyJobs => ensure!(DB::insert_jobs(&mut tx, &Order::thousand()).await? == 1000),
         Feature::Version => {
             ensure!(DB::raise_version(&mut tx, &order.account.to_string(), order.version()).await? > 0);
@@ -77,6 +87,11 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, feature: Feature, order: &Ord
 
 async fn enqueue<DB: Sql>(conn: &mut DB::Connection, order: &Order) -> Result<()> {
     ensure!(DB::execute(conn, ENQUEUE, &[&order.id, "job", &order.json()]).await? == 1);
+    Ok(())
+}
+
+async fn delay<DB: Sql>(conn: &mut DB::Connection, order: &Order) -> Result<()> {
+    ensure!(DB::execute(conn, DELAY, &[&order.id, "job", &order.json()]).await? == 1);
     Ok(())
 }
 

@@ -92,6 +92,13 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, inbox: &Inbox<DB>, feature: F
             inbox.send(&mut tx, &order.id, Event::new("job", &order)).await?;
             return Ok(tx.commit().await?);
         }
+        Feature::DelayedJob => return delay(pool, inbox, &order).await,
+        Feature::CancelledJob => {
+            delay(pool, inbox, &order).await?;
+            let mut tx = idem::begin(pool).await?;
+            ensure!(inbox.cancel(&mut tx, &order.id).await?);
+            return Ok(tx.commit().await?);
+        }
         Feature::ManyJobs => {
             let orders = Order::thousand();
             let jobs: Vec<_> = orders
@@ -109,4 +116,11 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, inbox: &Inbox<DB>, feature: F
         "a new message was skipped"
     );
     Ok(())
+}
+
+async fn delay<DB: Sql>(pool: &Pool<DB>, inbox: &Inbox<DB>, order: &Order) -> Result<()> {
+    let job = Event::new("job", order).delay(Duration::from_hours(24));
+    let mut tx = idem::begin(pool).await?;
+    inbox.send(&mut tx, &order.id, job).await?;
+    Ok(tx.commit().await?)
 }

@@ -22,6 +22,9 @@ pub(super) enum Feature {
     RepeatedRequest,
     Webhook,
     Job,
+    DelayedJob,
+    /// A delayed job, which a second transaction cancels.
+    CancelledJob,
     ManyJobs,
 }
 
