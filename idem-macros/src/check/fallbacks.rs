@@ -97,7 +97,11 @@ fn fallback_in(key: &Expr) -> Option<Fallback> {
         Expr::Tuple(_) => {
             let [only] = varying_parts(key)[..] else { return None };
             // Beside a constant, a word names one more thing of that kind, as in `("settings", tenant.unwrap_or("default"))`.
-            return fallback_in(only).filter(|_| strings(only.to_token_stream()).is_empty());
+            let value = match unwrapped(only) {
+                Expr::MethodCall(call) => call.args.first().to_token_stream(),
+                other => other.to_token_stream(),
+            };
+            return fallback_in(only).filter(|_| strings(value).is_empty());
         }
         Expr::MethodCall(call) => fallback_of_method(call)?,
         Expr::Match(cases) => {
@@ -158,6 +162,8 @@ fn constant(expression: &Expr) -> Option<Constant> {
             _ => Constant::NotEmpty,
         }),
         Expr::Unary(negated) => constant(&negated.expr),
+        // A message without a key is not given another's.
+        Expr::Path(path) if path.path.is_ident("None") => None,
         Expr::Path(path) if is_capitalised(&path.path) => Some(Constant::NotEmpty),
         Expr::Call(call) => constant_call(call),
         _ => None,

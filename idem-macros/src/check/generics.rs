@@ -9,6 +9,7 @@ use crate::args::Args;
 use crate::check::batch::Batch;
 use crate::check::fallbacks::{CONVERSIONS, unwrapped};
 use crate::check::mentions::is_mentioned;
+use crate::check::templates::consequence_of_new_key;
 use crate::errors::Errors;
 use crate::handler::Handler;
 use crate::types::{bare, generic_types, last_segment, referent, text, vec_item};
@@ -42,13 +43,12 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             && !args.has("allow_shared_consumer")
         {
             let kind = match parameter {
-                Some(parameter) => {
-                    format!("a constant of the type to the key, as in `({parameter}::KIND, {name}.id())`")
-                }
-                None => format!("the type's name to the key, as in `({name}.kind(), {name}.id())`"),
+                Some(parameter) => format!("a constant of the type, as in `({parameter}::KIND, ..)`"),
+                None => format!("the type's name, as in `({name}.kind(), ..)`"),
             };
+            let consequence = consequence_of_new_key(args);
             errors.at(expression, format!(
-                "all types of `{name}` share this consumer, but `{argument}` does not say which type a message has, so a message is lost if one of another type had its id; add {kind}, and mind that messages which were already processed then count as new; if keys never collide across types, add `allow_shared_consumer`, which keeps the claims"
+                "all types of `{name}` share this consumer, but `{argument}` does not say which type a message has, so a message is lost if one of another type had its id; keep all of its parts, add {kind}, and mind that {consequence}; if keys never collide across types, add `allow_shared_consumer`, which keeps the claims"
             ));
         }
     }

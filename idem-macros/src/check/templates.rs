@@ -16,12 +16,20 @@ const SEPARATORS: [&str; 2] = ["-", "/"];
 
 pub(super) fn check(args: &Args, errors: &mut Errors) {
     for (argument, expression) in args.keys() {
-        let consequence = "messages which were already processed then count as new";
-        refuse(argument, expression, &ARITHMETIC, consequence, errors);
+        refuse(argument, expression, &ARITHMETIC, consequence_of_new_key(args), errors);
     }
     if let Some(expression) = &args.fingerprint {
         let consequence = "redeliveries of earlier messages then fail as different ones";
         refuse("fingerprint", expression, &SEPARATORS, consequence, errors);
+    }
+}
+
+/// What happens if the user follows an error's advice, and the key's text changes.
+pub(super) fn consequence_of_new_key(args: &Args) -> &'static str {
+    if args.version.is_some() {
+        "you first have to copy the stored versions to the new keys, or an older message overwrites newer data"
+    } else {
+        "messages which were already processed then count as new"
     }
 }
 
@@ -40,14 +48,15 @@ fn refuse(argument: &str, expression: &Expr, signs: &[&str], consequence: &str, 
         return;
     }
     let tuple = chain.parts.join(", ");
+    // rustc underlines all of a quoted key, so the advice has to say which part it replaces.
+    let code = code(expression);
     let arithmetic = if chain.has_braces {
         String::new()
     } else {
-        let code = code(expression);
-        format!("; if you mean the arithmetic, write `({code})`, which keeps the claims")
+        format!("; if you mean the arithmetic, replace only `{code}` with `({code})`, which keeps the claims")
     };
     errors.at(expression, format!(
-        "`{argument}` is a Rust expression, not a template, so this computes one number, which different messages share; write the tuple `({tuple})`, and mind that {consequence}{arithmetic}"
+        "`{argument}` is a Rust expression, not a template, so `{code}` computes one number, which different messages share; replace only that with the tuple `({tuple})`, and mind that {consequence}{arithmetic}"
     ));
 }
 
@@ -105,5 +114,6 @@ impl Chain {
 
 /// Prints an expression as its author would write it.
 fn code(expression: &Expr) -> String {
-    text(expression).replace(" . ", ".").replace(" ()", "()")
+    let code = text(expression).replace(" . ", ".").replace(" ()", "()");
+    code.replace("{ ", "{").replace(" }", "}")
 }

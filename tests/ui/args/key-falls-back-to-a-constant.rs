@@ -98,4 +98,9 @@ async fn empty_bytes(_: &mut PgConnection, event: Event) -> sqlx::Result<()> {
     Ok(())
 }
 
+#[idempotent(key = ("order", ids.get("order").unwrap_or(&0)), consumer = "looked_up")]
+async fn looked_up(_: &mut PgConnection, ids: &std::collections::HashMap<String, i64>) -> sqlx::Result<()> {
+    Ok(())
+}
+
 fn main() {}

@@ -44,4 +44,9 @@ async fn named<T: Entry>(_: &mut PgConnection, entry: &T) -> sqlx::Result<()> {
     Ok(())
 }
 
+#[idempotent(key = "entry.id()", version = "version", consumer = "versioned")]
+async fn versioned<T: Entry>(_: &mut PgConnection, entry: &T, version: i64) -> sqlx::Result<()> {
+    Ok(())
+}
+
 fn main() {}

@@ -149,6 +149,15 @@ async fn default_tenant(_: &mut PgConnection, tenant: Option<&str>, version: i64
     Ok(())
 }
 
+#[idempotent(
+    key = "match id { Some(id) => Some(id), _ => None }",
+    business_key = "order",
+    consumer = "optional_key"
+)]
+async fn optional_key(_: &mut PgConnection, id: Option<i64>, order: i64) -> sqlx::Result<()> {
+    Ok(())
+}
+
 enum Outcome<T> {
     Processed(T),
     Rejected,
