@@ -124,6 +124,13 @@ impl WindowArgs {
         windows.map(|(name, _)| name.as_str()).chain(redelivery)
     }
 
+    /// Whether this consumer's only option is a `--window` that equals `--retain`. A typo in its name is then harmless.
+    pub(crate) fn only_repeats_default(&self, consumer: &str) -> bool {
+        let options = self.consumers().filter(|name| *name == consumer).count();
+        let is_default = |(name, retain): &(String, Retain)| name == consumer && Some(*retain) == self.retain;
+        options == 1 && self.window.iter().any(is_default)
+    }
+
     /// Fails if claims have a finite retention period, but no `--redelivery` applies to them. Without it, we cannot
     /// check that they are kept long enough.
     fn every_window_has_its_redelivery(&self) -> Result<(), Failure> {

@@ -16,6 +16,7 @@ on_each_database! {
     prune_applies_separate_retention_windows_for_consumers_and_business_keys
     prune_archives_the_claims_that_it_removes
     prune_removes_nothing_if_a_consumers_name_is_misspelled
+    prune_accepts_a_similar_name_whose_window_is_the_default
     prune_stops_if_the_archive_cannot_be_written
     prune_exits_as_busy_while_another_pruner_runs
     ctrl_c_stops_prune_after_the_current_chunk
@@ -46,8 +47,8 @@ async fn prune_removes_only_claims_older_than_the_retention_window(db: Db) {
 async fn p7_retain_skips_and_names_the_consumers_without_a_record(db: Db) {
     let db = filled(db).await;
     let line = "prune --retain 7d --redelivery 4d";
-    let advice = "`billing`, `mail`. Look up each handler's `retain`, and pass it, as in `--window billing=7d` or \
-        `--window billing=forever`";
+    let advice = "`billing`, `mail`. If a service has recorded them, grant this user SELECT on `idem_declarations`. \
+        Otherwise look up each handler's `retain`, and pass it, as in `--window billing=7d` or `--window billing=forever`";
     assert!(db.line(&format!("{line} --dry-run")).done().contains(advice));
     let skipped = db.line(line);
     assert!(skipped.code == 1 && skipped.stdout.contains(advice), "{skipped:?}");
@@ -128,6 +129,23 @@ async fn prune_removes_nothing_if_a_consumers_name_is_misspelled(db: Db) {
         noted.stderr.contains("note: the consumer `reporting` has no claims"),
         "{}",
         noted.stderr
+    );
+}
+
+/// A consumer without a record needs such an option, and may have no claims left.
+async fn prune_accepts_a_similar_name_whose_window_is_the_default(db: Db) {
+    let db = filled(db).await;
+    let answer = db.idem(&[
+        "prune",
+        "--retain=7d",
+        "--redelivery=4d",
+        "--window=mail2=7d",
+        "--dry-run",
+    ]);
+    assert!(
+        answer.stderr.contains("note: the consumer `mail2` has no claims"),
+        "{}",
+        answer.stderr
     );
 }
 

@@ -38,7 +38,9 @@ pub(super) async fn check<DB: Backend>(
         if unnamed.is_empty() || known.iter().any(|name| name == named) {
             continue;
         }
-        if let Some(meant) = text::nearest(named, &unnamed) {
+        if let Some(meant) = text::nearest(named, &unnamed)
+            && !args.windows.only_repeats_default(named)
+        {
             return Err(Failure::usage(format!(
                 "the consumer `{}` has no claims, but `{}` does, and no option names that one. In case this is a typo, \
                  nothing was removed, because its claims might be removed too early",

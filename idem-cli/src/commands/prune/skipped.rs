@@ -16,8 +16,8 @@ pub(super) fn note(consumers: &[String], retain: Option<Retain>) -> String {
             "\n{label} these consumers have no window, so their claims are kept: {list}; add `--window {first}=7d`"
         ),
         Some(retain) => format!(
-            "\n{label} --retain skips these consumers, because nothing has recorded how long their handlers keep claims: \
-             {list}. Look up each handler's `retain`, and pass it, as in `--window {first}={retain}` or \
+            "\n{label} --retain skips these consumers, because it can read no record of how long their handlers keep claims: \
+             {list}. If a service has recorded them, grant this user SELECT on `idem_declarations`. Otherwise look up each handler's `retain`, and pass it, as in `--window {first}={retain}` or \
              `--window {first}=forever`"
         ),
     }
