@@ -47,7 +47,8 @@ fn push_without_secrets(text: &mut String, mut url: &str) {
         url = &url[at..];
     }
 
-    let (address, query) = url.split_at(url.find(['?', '#']).unwrap_or(url.len()));
+    // The last `@` may have been in the query.
+    let (address, query) = url.split_at(url.find(['?', '#', '&']).unwrap_or(url.len()));
     text.push_str(address);
     if query.len() > 1 {
         text.extend([&query[..1], CUT]);
@@ -72,6 +73,7 @@ mod tests {
                 r#"url: "postgres://…@db:5432/shop", then https://…@git.test#…."#,
             ),
             ("is https://a.test/users/@ann up?", "is https://a.test/users/@ann up?"),
+            ("amqp://ann:a/b@mq/x?mail=a@b.c&token=s3cret", "amqp://…@b.c&…"),
             ("amqp://ann:s3/c#r?t@mq/shop?a=1", "amqp://…@mq/shop?…"),
             (
                 "http://[::1]:80/@ann http://[::1]/@ann",
