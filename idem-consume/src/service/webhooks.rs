@@ -101,9 +101,13 @@ pub(super) fn require_retention<DB: Backend>(
                     entry.declared.name,
                     duration::write(retain),
                 );
-                let remedy = "write `redelivery = \"4d\", retain = \"14d\"`, or more if you resend events by hand. If the handler is not \
-                              meant for this sender, give its route a pattern that does not begin with a wildcard";
-                findings.push(Finding::new(Severity::Error, "redelivery", what, remedy));
+                let mut remedy =
+                    "write `redelivery = \"4d\", retain = \"14d\"`, or more if you resend events by hand".to_owned();
+                if webhook.sender.is_some() {
+                    remedy += ". If the handler is not meant for this sender, give its route a pattern that does not begin \
+                               with a wildcard";
+                }
+                findings.push(Finding::new(Severity::Error, "redelivery", what, &remedy));
             }
         }
     }
