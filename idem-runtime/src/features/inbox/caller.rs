@@ -4,7 +4,7 @@
 //! finished messages, each cancellation adds a row to `idem_finished`, in the handler's transaction. It does so even if there was
 //! nothing to cancel, because a bad release may have failed to send the deadline.
 //!
-//! A rerun repeats a handler's cancellations too, and those spare a deadline that a later message has sent.
+//! A rerun neither sends nor cancels an id that a later message has cancelled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +46,15 @@ pub struct Caller {
 pub(super) struct Removed {
     topic: String,
     key_hash: Option<i64>,
-    /// The id of the message whose handler has sent it.
-    cause: Option<String>,
+}
+
+/// What a rerun has to know about the recorded cancellations of one id.
+#[derive(Default)]
+pub(super) struct Cancellations {
+    /// Whether this message has removed the id in an earlier run.
+    pub(super) has_removed: bool,
+    /// The digest of the first cancellation by a later message.
+    pub(super) later: Option<String>,
 }
 
 impl Removed {
@@ -61,7 +68,6 @@ impl Removed {
         Ok(Some(Self {
             topic: row.text(0)?,
             key_hash: exact_header(&headers, EVENT_KEY).map(hash_of_key),
-            cause: exact_header(&headers, CAUSATION_ID).map(|id| String::from_utf8_lossy(id).into_owned()),
         }))
     }
 }
@@ -74,23 +80,28 @@ impl Caller {
         }
     }
 
-    /// Whether this is a rerun, and a message that was first kept after this one has sent the `waiting` one.
-    pub(super) async fn precedes_sender<DB: Backend>(
+    /// In a rerun, reads the cancellations of this id. Any other call ignores them.
+    pub(super) async fn cancellations<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
-        waiting: Option<&Removed>,
-    ) -> sqlx::Result<bool> {
-        let (Some(_), Some(sender)) = (self.first_run_at, waiting.and_then(|waiting| waiting.cause.as_ref())) else {
-            return Ok(false);
+        queue: &str,
+        id: &str,
+    ) -> sqlx::Result<Cancellations> {
+        let Some(first_run_at) = self.first_run_at else {
+            return Ok(Cancellations::default());
         };
-        let first_kept = |id: &str| {
-            let id = DB::SYNTAX.literal(&shown(id, MAX_KEY_BYTES));
-            format!("(SELECT min(kept_at) FROM idem_finished WHERE message_id = {id} AND is_whole IS NOT NULL)")
-        };
-        let select = format!("SELECT {} - {}", first_kept(sender), first_kept(&self.message_id));
+        let rows = format!("FROM idem_finished WHERE {}", are_cancellations::<DB>(queue, id));
+        let own = self.digest(queue, id);
+        let select = format!(
+            "SELECT (SELECT count(message_type) {rows} AND digest = '{own}'), \
+               (SELECT digest {rows} AND digest <> '{own}' AND sent_at > {first_run_at} ORDER BY sent_at LIMIT 1)"
+        );
         let row = DB::query(conn, select).await?.rows.pop();
-        let later_by = row.ok_or(sqlx::Error::RowNotFound)?.optional_number(0)?;
-        Ok(later_by.is_some_and(|time| time > 0))
+        let row = row.ok_or(sqlx::Error::RowNotFound)?;
+        Ok(Cancellations {
+            has_removed: row.number(0)? > 0,
+            later: row.optional_text(1)?,
+        })
     }
 
     /// Records that the message has cancelled this id, which had the `removed` message if any.
@@ -129,37 +140,32 @@ impl Caller {
         DB::query(conn, insert).await.map(drop)
     }
 
-    /// In a rerun, leaves out each delayed message whose id a later message has cancelled, unless this one has cancelled it since.
+    /// In a rerun, leaves out each delayed message whose id a later message has cancelled.
     pub(super) async fn without_cancelled<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
         queue: &str,
         rows: Vec<NewRow>,
     ) -> sqlx::Result<Vec<NewRow>> {
-        let Some(first_run_at) = self.first_run_at else {
+        if self.first_run_at.is_none() {
             return Ok(rows);
-        };
-        let sql = DB::SYNTAX;
+        }
         let mut wanted = Vec::new();
         for row in rows {
-            if row.is_delayed() {
-                let times = format!(
-                    "SELECT max(CASE WHEN digest = '{own}' THEN kept_at END), \
-                       max(CASE WHEN digest <> '{own}' AND sent_at > {first_run_at} THEN kept_at END) \
-                     FROM idem_finished WHERE message_id = {} AND coalesce(outcome, '') = '{CANCELLED}' AND source = {}",
-                    sql.literal(&row.id),
-                    sql.literal(queue),
-                    own = self.digest(queue, &row.id)
+            if row.is_delayed()
+                && let Some(later) = self.cancellations::<DB>(conn, queue, &row.id).await?.later
+            {
+                // That cancellation has now removed something, so it returns `true` if its message is rerun too.
+                let update = format!(
+                    "UPDATE idem_finished SET message_type = {} WHERE {} AND digest = {}",
+                    DB::SYNTAX.literal(&row.topic),
+                    are_cancellations::<DB>(queue, &row.id),
+                    DB::SYNTAX.literal(&later)
                 );
-                let times = DB::query(conn, times).await?.rows.pop();
-                let times = times.ok_or(sqlx::Error::RowNotFound)?;
-                let by_this_message = times.optional_number(0)?;
-                let by_later_message = times.optional_number(1)?;
-                if by_later_message > by_this_message {
-                    continue;
-                }
+                DB::query(conn, update).await?;
+            } else {
+                wanted.push(row);
             }
-            wanted.push(row);
         }
         Ok(wanted)
     }
@@ -169,4 +175,13 @@ impl Caller {
         let digest = Sha256::digest(format!("{queue}\0{id}\0{}", self.message_id));
         hex::encode(&digest[..16])
     }
+}
+
+/// Builds the SQL condition for the rows that record a cancellation of this id.
+fn are_cancellations<DB: Backend>(queue: &str, id: &str) -> String {
+    format!(
+        "message_id = {} AND handler = '' AND coalesce(outcome, '') = '{CANCELLED}' AND source = {}",
+        DB::SYNTAX.literal(&shown(id, MAX_KEY_BYTES)),
+        DB::SYNTAX.literal(queue)
+    )
 }

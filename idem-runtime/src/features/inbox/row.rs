@@ -52,7 +52,7 @@ pub(crate) fn shown(text: &str, bytes: usize) -> String {
 pub struct NewRow {
     handler: String,
     pub(super) id: String,
-    topic: String,
+    pub(super) topic: String,
     pub(super) lane: Option<i64>,
     headers: Vec<u8>,
     pub(super) payload: Vec<u8>,

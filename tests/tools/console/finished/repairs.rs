@@ -372,7 +372,7 @@ async fn p19_a_rerun_does_not_send_a_deadline_that_another_message_has_since_can
 }
 
 #[tokio::test]
-async fn p19_a_rerun_does_not_cancel_a_deadline_that_a_later_message_has_sent() {
+async fn p19_a_rerun_does_not_cancel_an_id_that_a_later_message_has_cancelled() {
     let shop = Shop::new().await;
     let service = shop.keeping().on("placed", set_deadline).on("paid", cancel_deadline);
     shop.run(service.on("expired", book), async || {
@@ -393,6 +393,82 @@ async fn p19_a_rerun_does_not_cancel_a_deadline_that_a_later_message_has_sent() 
         }
     })
     .await;
+}
+
+/// The guide's recipe: a payment that overtakes its order is retried. So it is kept first, although it runs last.
+#[idempotent(key = "id", consumer = "early-payments", retain = "forever")]
+async fn cancel_deadline_of_known_order(
+    tx: &mut Tx<Db>,
+    id: MessageId,
+    State(release): State<Release>,
+    inbox: Inbox<Db>,
+) -> anyhow::Result<()> {
+    let order = "SELECT 1 FROM processed_messages WHERE consumer = 'extensions'";
+    sqlx::query(order).fetch_one(&mut *tx).await?;
+    if !release.is_bad.load(SeqCst) {
+        inbox.cancel(tx, "expire-order").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn p19_a_rerun_cancels_the_deadline_of_an_order_that_its_message_had_overtaken() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("placed", extend_deadline);
+    let service = service.on("paid", cancel_deadline_of_known_order);
+    shop.run(service.on("expired", book), async || {
+        shop.release.is_bad.store(true, SeqCst);
+        shop.send("paid", ["payment"], "order").await;
+        let kept = "idem_finished WHERE message_id = 'payment'";
+        until("the waiting payment", async || shop.count(kept).await > 0).await;
+        shop.now().await;
+        shop.send("placed", ["placement"], "order").await;
+        let deadline = "idem_inbox WHERE message_id = 'expire-order'";
+        until("the deadline", async || shop.count(deadline).await == 1).await;
+        let call = "idem_finished WHERE handler = 'early-payments' AND outcome = 'processed'";
+        until("the kept call", async || shop.count(call).await == 1).await;
+        shop.now().await;
+
+        shop.release.is_bad.store(false, SeqCst);
+        assert_eq!(shop.json("rerun early-payments --id payment --yes").await["queued"], 1);
+        wait_for_due_messages(&shop).await;
+        assert_eq!(shop.count(deadline).await, 0);
+    })
+    .await;
+}
+
+#[idempotent(key = "id", consumer = "shipments", retain = "forever")]
+async fn ship_if_in_time(
+    tx: &mut Tx<Db>,
+    id: MessageId,
+    Json(order): Json<String>,
+    inbox: Inbox<Db>,
+) -> anyhow::Result<()> {
+    let was_in_time = inbox.cancel(tx, &format!("expire-{order}")).await?;
+    note(tx, format!("{order} {was_in_time}")).await
+}
+
+#[tokio::test]
+async fn p19_a_cancellation_that_has_stopped_a_reruns_deadline_is_in_time_in_its_own_rerun() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("placed", set_deadline).on("paid", ship_if_in_time);
+    shop.run(service.on("expired", book), async || {
+        shop.release.is_bad.store(true, SeqCst);
+        for kind in ["placed", "paid"] {
+            shop.send(kind, [kind], "order").await;
+            wait_for_due_messages(&shop).await;
+        }
+        let calls = "idem_finished WHERE outcome = 'processed'";
+        until("the kept calls", async || shop.count(calls).await == 2).await;
+        shop.release.is_bad.store(false, SeqCst);
+        for rerun in ["rerun deadlines --id placed --yes", "rerun shipments --id paid --yes"] {
+            assert_eq!(shop.json(rerun).await["queued"], 1);
+            wait_for_due_messages(&shop).await;
+        }
+        assert_eq!(shop.count("idem_inbox").await, 0);
+    })
+    .await;
+    assert_eq!(shop.applied("").await, ["order false", "order true"]);
 }
 
 #[tokio::test]
