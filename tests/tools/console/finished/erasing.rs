@@ -473,3 +473,23 @@ async fn the_jobs_of_an_id_that_another_customers_message_shares_are_only_named(
     assert_eq!(erased["erased"], json!({ "finished message": 1 }));
     assert_eq!(erased["left"], json!(["mail-cat", "mail-dan"]));
 }
+
+#[tokio::test]
+async fn the_jobs_of_an_id_that_is_shared_under_the_same_ordering_key_are_erased() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("joined", plan_mail).on("counted", book);
+    shop.run(service.on("mail", book), async || {
+        for kind in ["joined", "counted"] {
+            let mut tx = idem::begin(&shop.pool).await.unwrap();
+            let event = Event::new(kind, &"cat");
+            Inbox::new(&shop.pool, "shop").send(&mut tx, "7", event).await.unwrap();
+            tx.commit().await.unwrap();
+            shop.drain().await;
+        }
+    })
+    .await;
+
+    let erased = shop.json("erase cat --yes").await;
+    assert_eq!(erased["erased"], json!({ "finished message": 2 }));
+    assert_eq!(erased["left"], json!([]));
+}

@@ -1,11 +1,12 @@
 //! Follows the kept messages of an erasure to the other keys of their data, and to the events and jobs that they have caused.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::letters::ID_HEADER;
+use crate::backend::query::Row;
 use crate::backend::syntax::{Syntax, one_of};
 use crate::error::Error;
 use crate::event::headers::{CAUSATION_ID, MESSAGE_ID, from_key};
@@ -90,20 +91,23 @@ impl KeptMessages {
         })
     }
 
-    /// Returns those of the ids that another kept message has too. Nothing tells whose events and jobs name such an id as their
-    /// cause, so they are only named as left.
+    /// Returns those of the ids that a kept message with another ordering key has too. Nothing tells whose events and jobs name such an
+    /// id as their cause, so they are only named as left.
     async fn shared_ids<DB: Backend>(&self, pool: &Pool<DB>, ids: &BTreeSet<String>) -> Result<Vec<String>, Error> {
         let own: BTreeSet<&String> = self.digests().collect();
         let ids: Vec<String> = ids.iter().cloned().collect();
         let mut shared = Vec::new();
         for some in ids.chunks(BATCH) {
             let query = format!(
-                "SELECT message_id, digest FROM idem_finished WHERE {} AND is_whole = 1",
+                "SELECT message_id, key_hash, digest FROM idem_finished WHERE {} AND is_whole = 1",
                 among("message_id", some)
             );
-            let messages = select(pool, &query, |row| Ok((row.text(0)?, row.text(1)?))).await?;
-            let others = messages.into_iter().filter(|(_, digest)| !own.contains(digest));
-            shared.extend(others.map(|(id, _)| id));
+            let read = |row: &dyn Row| Ok(((row.text(0)?, row.optional_number(1)?), row.text(2)?));
+            let messages = select(pool, &query, read).await?;
+            let erased = messages.iter().filter(|(_, digest)| own.contains(digest));
+            let erased: HashSet<_> = erased.map(|(id_and_key, _)| id_and_key).collect();
+            let others = messages.iter().filter(|(id_and_key, _)| !erased.contains(id_and_key));
+            shared.extend(others.map(|((id, _), _)| id.clone()));
         }
         Ok(shared)
     }
