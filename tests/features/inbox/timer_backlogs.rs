@@ -161,7 +161,7 @@ async fn p19_after_downtime_a_payment_that_is_still_in_the_outbox_goes_before_it
 
 #[super::only_on(postgres, mysql)]
 #[tokio::test]
-async fn p22_a_locked_outbox_holds_up_timers_and_no_other_message() {
+async fn p22_a_locked_outbox_holds_up_timers_and_their_keys_but_no_other_message() {
     let world = World::new().await;
     let running = Running::start(world.with_payments());
     until("the start", async || running.monitor.health().is_healthy()).await;
@@ -175,12 +175,12 @@ async fn p22_a_locked_outbox_holds_up_timers_and_no_other_message() {
 
     world.set_timer("k/timer", tomorrow()).await;
     world.fall_due("%").await;
-    world.send("book", ["other/0"]).await;
-    world.until_applied("book", 1).await;
+    world.send("book", ["k/later", "other/0"]).await;
+    world.until_applied("book other", 1).await;
     assert_eq!(world.script.count("end"), 0);
     locker.close().await.unwrap();
     world.finish([running]).await;
-    assert_eq!(world.applied("end").await, ["end k/timer"]);
+    assert_eq!(world.applied("").await, ["book other/0", "end k/timer", "book k/later"]);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@
 //! Statements skip locked rows, so a later timer could pass a locked one. Several timers of a key therefore join in a statement
 //! that changes all of its rows or none. If it changes none, each key's first timer is tried by itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
 use crate::backend::Backend;
@@ -99,7 +99,7 @@ impl<DB: Backend> Subscription<DB> {
             return Ok(());
         };
 
-        // While the outbox cannot be read, all timers wait. The relay reports that, and other messages go on.
+        // While the outbox cannot be read, all timers wait, and hold their lanes. The relay reports that, and other keys go on.
         let began = Instant::now();
         let mut events = None;
         if self.next_outbox_read <= began {
@@ -109,16 +109,19 @@ impl<DB: Backend> Subscription<DB> {
                 self.next_outbox_read = Instant::now() + began.elapsed() * 3;
             }
         }
-        let mut oldest = BTreeMap::new();
-        for event in events.iter().flatten() {
+        let Some(events) = events else {
+            timers.clear();
+            return Ok(());
+        };
+        let mut oldest = HashMap::new();
+        for event in events {
             if feed(self.queue.name(), &event.topic) {
                 let time = oldest.entry(event.key_hash).or_insert(event.time);
                 *time = event.time.min(*time);
             }
         }
 
-        let has_to_wait =
-            |timer: &mut Timer| events.is_none() || oldest.get(&timer.key_hash).is_some_and(|time| *time <= timer.time);
+        let has_to_wait = |timer: &mut Timer| oldest.get(&timer.key_hash).is_some_and(|time| *time <= timer.time);
         for timer in timers.extract_if(.., has_to_wait) {
             self.pending.note_unsent_event(timer.lane);
         }
@@ -143,11 +146,12 @@ impl<DB: Backend> Subscription<DB> {
             rows.join(" UNION ALL ")
         );
         let rows = run_by_index(&self.queue.pool, &[select]).await?.rows;
-        let oldest = BTreeMap::from_iter(read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?);
+        let oldest: HashMap<_, _> =
+            HashMap::from_iter(read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?);
 
         // A timer must not precede an earlier one of this page either. A new id is higher than any other.
         let mut moving = Vec::new();
-        let mut last_ids = BTreeMap::new();
+        let mut last_ids = HashMap::new();
         for timer in timers {
             let last_id = last_ids.entry(timer.lane).or_insert(i64::MIN);
             let oldest = oldest.get(&timer.lane).copied().flatten();
