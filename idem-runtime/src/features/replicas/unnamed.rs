@@ -43,7 +43,11 @@ pub(super) fn earlier_versions<'p>(own: &Process, all: &'p [Process]) -> Vec<&'p
         let mut handlers = row.handlers();
         let may_be_other_role =
             row.presence.is_live() && handlers.any(|handler| own.report.unrouted.contains(&handler.consumer));
-        let is_related = row.program.is_none() && !may_be_other_role && were_one_program(row, own, all);
+        // A named worker with one of its handlers has left this row alone, and may have had evidence that is gone now.
+        let was_left = new
+            .iter()
+            .any(|named| named.shares_a_source_with(row) && named.shares_a_handler_with(row));
+        let is_related = row.program.is_none() && !may_be_other_role && !was_left && were_one_program(row, own, all);
         if is_related || row.consumers == own.consumers {
             found.push(row);
         }
@@ -54,17 +58,21 @@ pub(super) fn earlier_versions<'p>(own: &Process, all: &'p [Process]) -> Vec<&'p
 /// Returns the ids of the unnamed rows that a later version has replaced. Without names, they would be owed messages again.
 pub(super) fn replaced(all: &[Process]) -> Vec<i64> {
     let unnamed = || all.iter().filter(|row| row.program.is_none());
-    let is_replaced = |row: &&Process| {
-        unnamed()
-            .any(|other| other.follows(row) && other.consumers != row.consumers && were_one_program(row, other, all))
+    let replaces = |other: &Process, row: &Process| {
+        // To a third program, the routes of both are foreign.
+        let witnesses = unnamed().filter(|one| one.consumers == row.consumers || one.consumers == other.consumers);
+        other.follows(row) && other.consumers != row.consumers && were_one_program(row, other, witnesses)
     };
+    let is_replaced = |row: &&Process| unnamed().any(|other| replaces(other, row));
     unnamed().filter(is_replaced).map(|row| row.id).collect()
 }
 
-/// Whether 0.1.9 took both for one program: they share a handler, and no worker has seen a route of only one of them in
+/// Whether 0.1.9 took both for one program: they share a handler, and none of the witnesses has seen a route of only one of them in
 /// another program.
-fn were_one_program(one: &Process, other: &Process, all: &[Process]) -> bool {
-    let mut foreign = all.iter().flat_map(|row| &row.report.evidence.foreign_routes);
+fn were_one_program<'p>(one: &Process, other: &Process, witnesses: impl IntoIterator<Item = &'p Process>) -> bool {
+    let mut foreign = witnesses
+        .into_iter()
+        .flat_map(|row| &row.report.evidence.foreign_routes);
     one.shares_a_source_with(other)
         && one.shares_a_handler_with(other)
         && foreign.all(|route| has_route(&one.consumers, route) == has_route(&other.consumers, route))

@@ -145,11 +145,13 @@ fn p20_only_a_new_name_with_all_of_a_workers_routes_takes_its_place() {
 }
 
 #[test]
-fn p19_keys_wait_for_a_version_that_may_be_restarting_but_not_for_another_program() {
+fn p19_keys_wait_for_a_restart_of_a_version_or_of_a_program_with_more_types_for_the_same_handler() {
     let own = live("a");
     assert!(gone("a:a,b", 599).holds_keys_of(&own));
     assert!(!gone("a:a,b", 600).holds_keys_of(&own));
-    assert!(!gone("job/a:a,b", 1).holds_keys_of(&own));
+    assert!(gone("job/a:a,b", 599).holds_keys_of(&own));
+    assert!(!gone("job/a:a,b", 600).holds_keys_of(&own));
+    assert!(!gone("job/a b", 1).holds_keys_of(&own));
 }
 
 /// Adds the evidence that 0.1.9 has stored about another program's handler.
@@ -168,7 +170,7 @@ fn p17_the_first_worker_of_a_program_names_the_rows_of_its_earlier_versions_and_
     role.report.unrouted.insert("b".to_owned());
     let mut misnamed = live("?/s a");
     misnamed.program = Some("job".to_owned());
-    let cases: [(&str, Vec<Process>, &[i64]); 10] = [
+    let cases: [(&str, Vec<Process>, &[i64]); 11] = [
         ("one program", vec![live("a"), live("?/a x"), gone("?/a y", 900)], &[1, 2]),
         ("two that share a type", vec![live("a:paid"), live("?/a:paid"), gone("?/b:paid", 900)], &[1]),
         ("two that share a handler", vec![live("s a"), beside("b", live("?/s a")), beside("a", gone("?/s b", 900))], &[1]),
@@ -177,6 +179,7 @@ fn p17_the_first_worker_of_a_program_names_the_rows_of_its_earlier_versions_and_
         ("a running role of the same executable", vec![role.clone(), live("?/s b")], &[]),
         ("a version whose route was switched off", vec![role, gone("?/s a b", 900)], &[1]),
         ("a program that has run since the upgrade", vec![live("a"), gone("a", 1), gone("?/a b", 900)], &[]),
+        ("a program that the last name has left alone", vec![live("new/a"), live("a"), gone("?/a b", 900)], &[]),
         ("a row that another program has taken", vec![live("s a"), misnamed], &[1]),
         ("another source", vec![live("a"), on_pdfs(live("?/a"))], &[]),
     ];
@@ -191,6 +194,12 @@ fn p17_the_first_worker_of_a_program_names_the_rows_of_its_earlier_versions_and_
 fn p17_an_upgrade_removes_the_replaced_versions_of_a_program_that_is_away() {
     let away = [gone("?/s b z", 4000), beside("a", gone("?/s b", 900))];
     let all = numbered([&away[..], &[beside("b", live("?/s a"))]].concat());
+    assert_eq!(unnamed::replaced(&all), [0]);
+}
+
+#[test]
+fn p17_an_upgrade_removes_a_replaced_version_whose_handler_is_foreign_to_another_program() {
+    let all = numbered(vec![gone("?/s a", 4000), live("?/s z"), beside("a", live("?/t b"))]);
     assert_eq!(unnamed::replaced(&all), [0]);
 }
 
