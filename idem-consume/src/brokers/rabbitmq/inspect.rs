@@ -74,7 +74,9 @@ async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error
              restart, pause and consumer timeout during an outage counts as one. Because the messages are ordered, \
              idem cannot avoid that by publishing the message again"
         );
-        let remedy = "raise the queue's `delivery-limit` with a policy, and pass the same value to `delivery_limit(…)`";
+        let remedy = "raise the queue's `delivery-limit` with a policy, and pass the same value to `delivery_limit(…)`. \
+            A classic queue has no such limit, but cannot be recognized if it has other arguments. For one, call \
+            `delivery_limit(10_000)`";
         info.with_order.push(Finding::loss(Severity::Error, what, remedy));
     }
     Ok(info)

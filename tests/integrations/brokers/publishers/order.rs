@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use idem::idempotent;
 use idem_consume::service::{Json, MessageId, Monitor};
 use idem_consume::{Consumer, Id, Order, Service};
 use idem_consume_tests::Kind;
-use lapin::options::QueueDeclareOptions;
+use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use sqlx::{PgConnection, Postgres};
 use tokio::task::JoinHandle;
@@ -301,4 +302,43 @@ async fn p18_events_in_order_on_ones_own_quorum_queue_need_a_higher_delivery_lim
         .await
         .broker(queue().delivery_limit(1000), Id::Event);
     assert_eq!(refusal(service).await, None);
+}
+
+/// Without an order, such a message is published again, to spare the queue's delivery limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_an_event_that_was_often_redelivered_keeps_its_place_in_ones_own_quorum_queue() {
+    let world = super::world(Kind::Rabbit).await;
+    let name = world.setup.name.as_str();
+    let arguments = [
+        ("x-queue-type", AMQPValue::LongString("quorum".into())),
+        ("x-single-active-consumer", true.into()),
+        ("x-delivery-limit", 1000.into()),
+    ];
+    world.rabbit().delete("").await;
+    world.rabbit().create("", &arguments).await;
+    let publish = async |number| {
+        world.store([world.event(number).key("key-0")]).await;
+        flush(&world, world.setup.relay(&world.pool)).await;
+    };
+
+    publish(0).await;
+    for _ in 0..12 {
+        let reader = Rabbit::new(name).await;
+        let channel = &reader.channel;
+        let subscribed = channel.basic_consume(
+            name.into(),
+            "".into(),
+            BasicConsumeOptions::default(),
+            FieldTable::default(),
+        );
+        subscribed.await.unwrap().next().await.unwrap().unwrap();
+        channel.close(200, "done".into()).await.unwrap();
+    }
+    publish(KEYS).await;
+
+    let queue = idem_consume::rabbitmq::Queue::new(Rabbit::url(), name).single_active_consumer();
+    let service = bare_service(&world).await.broker(queue.delivery_limit(1000), Id::Event);
+    let applied = until("the events", async || world.effects().await.len() == 2);
+    service.run_until(applied).await.unwrap();
+    assert_in_order(&world).await;
 }
