@@ -101,8 +101,8 @@ pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> O
 }
 
 /// Finds a consumer that has an order on a queue which cannot keep it among several processes.
-pub(crate) fn unordered_queue(consumer: &str, reader: &Reader, broker: &dyn Broker) -> Option<Finding> {
-    if reader.order == Order::Any {
+pub(crate) fn unordered_queue(consumer: &str, id: &Id, order: &Order, broker: &dyn Broker) -> Option<Finding> {
+    if *order == Order::Any {
         return None;
     }
     let alternative = broker.ordered_alternative()?;
@@ -112,9 +112,8 @@ pub(crate) fn unordered_queue(consumer: &str, reader: &Reader, broker: &dyn Brok
         broker.capabilities().queue
     );
     let remedy = format!(
-        "{alternative}. If the order does not matter, use `Consumer::new({consumer:?}, queue, Id::{:?}).order(Order::Any)`, with \
-         `broker_with` in place of `broker`",
-        reader.id
+        "{alternative}. If the order does not matter, use `Consumer::new({consumer:?}, queue, Id::{id:?}).order(Order::Any)`, with \
+         `broker_with` in place of `broker`"
     );
     Some(Finding::warning("order", what, &remedy))
 }

@@ -222,4 +222,9 @@ async fn p21_the_check_before_a_deploy_refuses_an_order_that_the_queue_cannot_ke
     let error = waiving.check_declarations().await.unwrap_err().to_string();
     assert!(error.contains("`.wait_at_broker()`"), "{error}");
     service().waive("order").check_declarations().await.unwrap();
+
+    let router = Consumer::new("orders", world.setup.queue(), Id::Event).on("#", added);
+    let checked = Service::new(&pool, "consumers").consume(router).check_declarations();
+    let error = checked.await.unwrap_err().to_string();
+    assert!(error.contains("single active consumer"), "{error}");
 }

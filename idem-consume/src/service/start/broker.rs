@@ -17,8 +17,16 @@ use crate::service::start::judge::{Judge, at_start};
 
 /// Refuses an order that a router's queue cannot keep. This contacts no server, so nothing has been created yet.
 pub(in crate::service) fn check_orders<DB: Backend, S>(routers: &[Router<DB, S>], judge: &Judge) -> Result<(), Error> {
-    let find =
-        |router: &Router<DB, S>| unordered_queue(&router.routes.name, &router.routes.reader, &*router.consumer.broker);
+    let find = |router: &Router<DB, S>| {
+        // The check before a deploy comes before the routers get their default inboxes.
+        let consumer = &router.consumer;
+        let order = if consumer.waits_at_broker {
+            consumer.reader.order.clone()
+        } else {
+            consumer.order_with_inbox()
+        };
+        unordered_queue(&router.routes.name, &consumer.reader.id, &order, &*consumer.broker)
+    };
     let findings = routers.iter().filter_map(find).map(|mut finding| {
         finding.severity = Severity::Error;
         (finding.check, finding.severity, finding)
