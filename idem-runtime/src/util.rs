@@ -18,7 +18,7 @@ pub mod observe;
 pub(crate) mod queue_name;
 pub(crate) mod rate;
 pub(crate) mod redact;
-pub(crate) mod sort;
+pub mod sort;
 pub(crate) mod sqlx_internals;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

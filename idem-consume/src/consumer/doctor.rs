@@ -7,6 +7,8 @@ use idem::doctor::Severity;
 use idem::internal::duration::write;
 use idem::retention::{Handler, Retain};
 
+use idem_runtime::internal::sort::sort_by_key;
+
 use crate::health::finding::Finding;
 
 /// What a broker's settings mean for redelivery.
@@ -84,7 +86,7 @@ pub(crate) fn findings(
             findings.extend(mark_if_observed(expiry(handler, policy, info)));
         }
     }
-    findings.sort_by_key(|finding| finding.severity);
+    sort_by_key(&mut findings, |finding| finding.severity);
     findings
 }
 

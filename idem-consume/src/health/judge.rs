@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use idem::health::thresholds::OUTAGE;
@@ -222,7 +222,7 @@ impl Snapshot {
 
     /// Returns each message that holds up its key for long, with the number of messages behind it.
     fn long_queues(&self) -> impl Iterator<Item = (&Wait, usize)> {
-        let mut followers = BTreeMap::new();
+        let mut followers = HashMap::new();
         for wait in self.messages.iter().filter(|wait| wait.why == Why::Key) {
             *followers.entry(wait.key.as_ref()).or_insert(0) += 1;
         }

@@ -3,7 +3,7 @@
 
 mod siblings;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,7 +109,7 @@ pub(crate) struct Waits<DB: Backend> {
 #[derive(Default)]
 struct WaitsState {
     /// For each handler whose inbox rows are left to other processes, the time during which this one does not fetch them.
-    left_to_others: BTreeMap<String, Range<Instant>>,
+    left_to_others: HashMap<String, Range<Instant>>,
     /// The channel to the task that reads the rows.
     reader: Option<mpsc::UnboundedSender<Command>>,
     copies: u64,

@@ -1,6 +1,6 @@
 //! Logs a service's start, and the changes of its health.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) fn routes<DB: Backend>(routes: &Routes<DB>) -> String {
 /// Logs each part of the service that becomes unhealthy, or healthy again. Runs until it is dropped.
 pub(super) async fn health(monitor: &Monitor) -> ! {
     // For each unhealthy part of the service, how many checks in a row have found it unhealthy.
-    let mut stalled: BTreeMap<String, u32> = BTreeMap::new();
+    let mut stalled: HashMap<String, u32> = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let health = monitor.health();

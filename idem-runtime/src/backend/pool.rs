@@ -5,7 +5,7 @@
 //! however often its connection options change.
 
 use std::any::{Any, TypeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -36,9 +36,9 @@ pub(crate) struct PoolState {
     pub(crate) settings: PoolSettings,
     /// The semaphores that limit how many of the pool's connections serve one purpose, keyed by that purpose and the
     /// number of permits.
-    pub(crate) quotas: Mutex<BTreeMap<(Purpose, u32), Weak<QuotaState>>>,
+    pub(crate) quotas: Mutex<HashMap<(Purpose, u32), Weak<QuotaState>>>,
     /// The values that other modules and crates keep for this pool, one of each type.
-    shared: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
+    shared: RwLock<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
     /// The connection options with which a service has made sure that no pooler loses the pool's prepared statements.
     pub(crate) checked_options: Mutex<Option<Arc<dyn Any + Send + Sync>>>,
     /// How often the connection options have changed. New ones may lead to another server, so the fields below are
@@ -57,7 +57,7 @@ pub(crate) struct PoolState {
     /// Whether workers may use SQL's PREPARE. `None` until the first one has asked.
     pub(crate) may_prepare: Mutex<Option<bool>>,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
-    pub(crate) known_stores: Mutex<BTreeSet<(String, Option<Tenant>)>>,
+    pub(crate) known_stores: Mutex<HashSet<(String, Option<Tenant>)>>,
 }
 
 /// What the program has set for a pool.
@@ -76,7 +76,7 @@ pub(crate) struct QuotaState {
 }
 
 /// What the connections that such a semaphore limits are used for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Purpose {
     Deliveries,
     Workers,
@@ -120,7 +120,7 @@ impl PoolState {
 
     /// Returns the pool's value of this type, and creates it with `new` on first use.
     pub(crate) fn shared<T: Any + Send + Sync>(&self, new: impl FnOnce() -> T) -> Arc<T> {
-        let find = |values: &BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>| {
+        let find = |values: &HashMap<TypeId, Arc<dyn Any + Send + Sync>>| {
             Arc::clone(values.get(&TypeId::of::<T>())?).downcast().ok()
         };
         if let Some(value) = find(&self.shared.read()) {

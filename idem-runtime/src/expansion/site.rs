@@ -3,7 +3,8 @@
 //!
 //! A service finds such handlers at startup, among its routes. This is for those that a program calls by itself.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -24,12 +25,12 @@ use crate::registry::{Handler, calls, handlers};
 static CALLED: Mutex<Vec<(&Site, &Handler)>> = Mutex::new(Vec::new());
 
 /// Those of them that have been called on each table.
-static TABLES: Mutex<BTreeMap<Table, Handlers>> = Mutex::new(BTreeMap::new());
+static TABLES: LazyLock<Mutex<HashMap<Table, Handlers>>> = LazyLock::new(Mutex::default);
 
 type Handlers = Vec<&'static Handler>;
 
 /// A table of claims.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 struct Table {
     database: &'static str,
     /// Empty unless the store alone could be on any server.

@@ -2,7 +2,8 @@
 //! would be lost. That is an error if the placeholder ends the key. An earlier part, such as a tenant, only gets a warning,
 //! and so does the key's own fallback.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -88,7 +89,7 @@ fn warn(consumer: &str, key: &str) {
 
 /// Returns `true` at most once in each [`INTERVAL`] for a consumer.
 fn may_warn(consumer: &str) -> bool {
-    static WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+    static WARNED: LazyLock<Mutex<HashMap<String, Instant>>> = LazyLock::new(Mutex::default);
     let mut warned = WARNED.lock();
     warned.retain(|_, at| at.elapsed() < INTERVAL);
     if warned.contains_key(consumer) {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -18,29 +18,25 @@ use crate::message::tenant::Tenant;
 /// The most entries that each set here keeps. It is bounded because producers may control the number of tenants.
 const CAPACITY: usize = 10_000;
 
-static STORES: Mutex<Stores> = Mutex::new(Stores {
-    delivered: BTreeSet::new(),
-    prepared: BTreeMap::new(),
-    warned: BTreeSet::new(),
-    exempt: BTreeSet::new(),
-});
+static STORES: LazyLock<Mutex<Stores>> = LazyLock::new(Mutex::default);
 
 /// The pairs of search path and tenant for which the schema or database was already looked up. This set is for
 /// connections that the caller holds; each pool has its own.
-static KNOWN_WITHOUT_POOL: Mutex<KnownPaths> = Mutex::new(BTreeSet::new());
+static KNOWN_WITHOUT_POOL: LazyLock<Mutex<KnownPaths>> = LazyLock::new(Mutex::default);
 
-type KnownPaths = BTreeSet<(String, Option<Tenant>)>;
+type KnownPaths = HashSet<(String, Option<Tenant>)>;
 
 type WeakPool = Option<Weak<PoolState>>;
 
+#[derive(Default)]
 struct Stores {
     delivered: BTreeSet<(Store, Option<Tenant>)>,
     /// The stores (schemas, databases or files with claims) that `migrate` or `doctor` has seen, each with its latest
     /// pool and that pool's tenant.
     prepared: BTreeMap<Store, (WeakPool, Option<Tenant>)>,
-    warned: BTreeSet<Option<Tenant>>,
+    warned: HashSet<Option<Tenant>>,
     /// The stores that belong to tests, and so cause no warning.
-    exempt: BTreeSet<Store>,
+    exempt: HashSet<Store>,
 }
 
 /// A delivery that is about to derive the idempotency key of an effect, or the id of an event.

@@ -1,6 +1,6 @@
 //! The retention and redelivery windows of all consumers, and the check that they fit each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub struct Windows {
     by_day: Vec<&'static str>,
     /// The retention periods that were set for one consumer by name. They apply even if the database has a longer
     /// period stored for that consumer.
-    set_by_name: BTreeSet<(String, WindowKind)>,
+    set_by_name: HashSet<(String, WindowKind)>,
     /// The consumers whose retention period was set by name, and is shorter than the one stored in the database.
     pub(crate) below_record: BTreeSet<String>,
     /// Whether the database has an inbox. A claim is then kept for as long as the inbox holds a message whose id is the
@@ -51,7 +51,7 @@ pub struct Windows {
 }
 
 /// What a retention period applies to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum WindowKind {
     Claims,
     BusinessKeys,

@@ -1,6 +1,6 @@
 //! Calls the user's hook for the first dead letter of a group.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ pub struct FirstLetter<'a> {
 pub(crate) struct NewGroupHook {
     hook: Box<dyn Fn(&FirstLetter<'_>) + Send + Sync>,
     /// For each source, the groups without a route for which the hook was called, and when.
-    unrouted: Mutex<BTreeMap<String, BTreeMap<String, Instant>>>,
+    unrouted: Mutex<HashMap<String, HashMap<String, Instant>>>,
 }
 
 impl NewGroupHook {

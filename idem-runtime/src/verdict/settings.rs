@@ -1,6 +1,7 @@
 //! A handler's own `timeout` and `backoff`, and the warning for a call that cannot honour them.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -70,7 +71,7 @@ impl HandlerSettings {
     }
 
     fn warn(&self, setting: &'static str, remedy: &str) {
-        static WARNED: Mutex<BTreeSet<[&str; 3]>> = Mutex::new(BTreeSet::new());
+        static WARNED: LazyLock<Mutex<HashSet<[&str; 3]>>> = LazyLock::new(Mutex::default);
         let Self { consumer, handler, .. } = *self;
         let mut warned = WARNED.lock();
         if !warned.insert([consumer, handler, setting]) {

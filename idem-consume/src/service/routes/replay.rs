@@ -9,6 +9,8 @@ use idem::failures::Replaying;
 use idem::internal::{CallOutcome, EndedCall};
 use idem::retention::{Handler as Declared, Retain};
 
+use idem_runtime::internal::sort::sort_by_key;
+
 use crate::delivery::pace::paced;
 use crate::delivery::store::Finished;
 use crate::delivery::workload::Workload;
@@ -53,7 +55,7 @@ impl<DB: Backend> Routes<DB> {
         let mut entries: Vec<_> = self.select(&found).collect();
         // Call the handler that the dead letter is stored under first, because a replay lets other handlers run only
         // after that one.
-        entries.sort_by_key(|entry| entry.declared.consumer != consumer);
+        sort_by_key(&mut entries, |entry| entry.declared.consumer != consumer);
         if let Some(name) = origin::text(letter, origin::HANDLER) {
             entries.retain(|entry| entry.declared.consumer == consumer);
             // Narrow the handlers down to the named function, if it still exists. The function may have been renamed,

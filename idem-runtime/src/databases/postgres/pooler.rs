@@ -3,7 +3,7 @@
 //! sqlx numbers each connection's statements from 1. A pooler that does not track them lets one client run another's
 //! statement of the same name, without an error if their parameters fit.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::io;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ const IS_ROLE_AT_ITS_LIMIT: &str = "SELECT rolconnlimit BETWEEN 0 AND \
 #[derive(Default)]
 struct Observations {
     /// The pairs of client index and backend process id that occurred.
-    sessions: BTreeSet<(usize, i32)>,
+    sessions: HashSet<(usize, i32)>,
     /// Whether the question for the process id got no row, because a pooler answered it itself, as PgDog does.
     is_intercepted: bool,
     /// Whether a statement has failed, or has returned another's result.
@@ -43,7 +43,7 @@ struct Observations {
 impl Observations {
     /// Whether a pooler has answered, a client had several sessions, or a session had several clients.
     fn is_pooled(&self) -> bool {
-        let (clients, sessions): (BTreeSet<_>, BTreeSet<_>) = self.sessions.iter().copied().unzip();
+        let (clients, sessions): (HashSet<_>, HashSet<_>) = self.sessions.iter().copied().unzip();
         self.is_intercepted || self.sessions.len() > clients.len().min(sessions.len())
     }
 }

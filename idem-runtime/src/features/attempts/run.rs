@@ -1,6 +1,7 @@
 //! Records the end of a cancelled delivery later, because a recorded start without an end counts as a crash.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -42,7 +43,7 @@ pub(crate) fn is_ours(run_id: i64) -> bool {
 }
 
 /// Returns the ids of this process's deliveries that are recorded as started, and not yet as ended.
-pub(crate) fn ours() -> BTreeSet<i64> {
+pub(crate) fn ours() -> HashSet<i64> {
     unrecorded().clone()
 }
 
@@ -73,7 +74,7 @@ async fn record_later<DB: Backend>(run_id: i64, pool: Pool<DB>, clear: String) {
     unrecorded().remove(&run_id);
 }
 
-fn unrecorded() -> MutexGuard<'static, BTreeSet<i64>> {
-    static RUNS: Mutex<BTreeSet<i64>> = Mutex::new(BTreeSet::new());
+fn unrecorded() -> MutexGuard<'static, HashSet<i64>> {
+    static RUNS: LazyLock<Mutex<HashSet<i64>>> = LazyLock::new(Mutex::default);
     RUNS.lock()
 }

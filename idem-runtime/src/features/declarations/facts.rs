@@ -1,7 +1,7 @@
 //! Finds out what a change to a handler would put at risk: existing claims, calls to other systems whose outcome is
 //! still open, waiting messages and running processes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use sqlx::Pool;
@@ -47,7 +47,7 @@ pub(super) struct Facts {
     /// The names of this service's `Consumer`s that have rows in the inbox.
     pub(super) with_inbox_rows: BTreeSet<String>,
     /// For each inbox that loses a route, the types of its messages.
-    waiting_types: BTreeMap<String, BTreeMap<String, WaitingType>>,
+    waiting_types: HashMap<String, BTreeMap<String, WaitingType>>,
     /// Whether any consumer has a claim.
     pub(super) has_any_claim: bool,
     pub(super) fleet: Fleet,
@@ -67,7 +67,7 @@ pub(super) struct WaitingType {
 pub(super) struct Fleet {
     /// Whether the tables with the processes' heartbeats can be used. If not, nothing is known about running processes.
     pub(super) is_known: bool,
-    processes: BTreeMap<i64, Liveness>,
+    processes: HashMap<i64, Liveness>,
     /// What each process routes, also those that have ended.
     pub(super) workers: Vec<Worker>,
     /// The handlers that workers of 0.1.9 have seen in another program.

@@ -2,7 +2,7 @@
 //! deploy can be rolled back to one.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use crate::features::declarations::comparison::{Comparison, OldDeclaration};
 use crate::features::declarations::declaration::Declaration;
@@ -34,7 +34,7 @@ pub(super) fn name_tenant(program: &Program, stored: &mut Snapshot) {
             .entries
             .iter()
             .filter(|entry| entry.namespace == program.namespace);
-        let tenants: BTreeSet<&Option<String>> = own.clone().map(|entry| &entry.tenant).collect();
+        let tenants: HashSet<&Option<String>> = own.clone().map(|entry| &entry.tenant).collect();
         if tenants.len() != 1 || tenants.contains(&program.tenant) {
             continue;
         }
@@ -110,7 +110,7 @@ pub(super) fn carry_over(program: &Program, consumers: &BTreeSet<String>, stored
 pub(super) fn record_start(
     program: &Program,
     declared: &[NewDeclaration],
-    fates: &BTreeMap<(String, usize), Fate>,
+    fates: &HashMap<(String, usize), Fate>,
     stored: &mut Snapshot,
     facts: &Facts,
 ) {

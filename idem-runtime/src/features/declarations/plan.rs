@@ -1,7 +1,7 @@
 //! Decides whether a program may start with its handlers, and computes what to record about them. This file does no
 //! I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use crate::features::declarations::comparison::{Comparison, OldDeclaration};
@@ -56,7 +56,7 @@ pub(super) enum Purpose {
 struct Decisions {
     findings: Vec<Finding>,
     /// What happens to each affected entry, which is identified by its consumer and its index.
-    fates: BTreeMap<(String, usize), Fate>,
+    fates: HashMap<(String, usize), Fate>,
     /// The description of each accepted change, by the change's name.
     accepted: BTreeMap<String, String>,
     /// The description of each refused change, by the change's name.

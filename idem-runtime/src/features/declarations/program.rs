@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::features::declarations::declaration::{Address, Declaration, Route, normal_form_part};
 use crate::features::declarations::record::Role;
 use crate::registry::Handler;
+use crate::util::sort::{sort_by, sort_by_key};
 
 /// A program's handlers, routes and settings. A `Service` and [`declare`](crate::declare()) fill this in.
 #[derive(Debug, Clone)]
@@ -103,7 +104,7 @@ impl Program {
         let mut all = Vec::new();
         for (handler, route) in routes {
             let mut route = route.clone();
-            route.patterns.sort();
+            sort_by(&mut route.patterns, Ord::cmp);
             all.push(declare(handler, Some(route)));
         }
         for handler in &self.handlers {
@@ -112,7 +113,9 @@ impl Program {
             }
         }
         // Sort the declarations, because the order in which handlers are linked differs between builds.
-        all.sort_by_cached_key(|declared| (declared.consumer, declared.declaration.function.clone()));
+        sort_by_key(&mut all, |declared| {
+            (declared.consumer, declared.declaration.function.clone())
+        });
         all
     }
 

@@ -3,7 +3,7 @@
 //! A task sends the notification, because one in the sender's transaction would serialise all commits of the server. It is
 //! only a hint, so the task gives up at any obstacle, and the [readers](super::readers) find the message when they next poll.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
@@ -32,7 +32,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// A pool's running tasks, by their inboxes. Each flag says whether a message was sent since the task's last notification.
 /// The task owns it, so that it disappears if the task's runtime ends.
 #[derive(Default)]
-struct Tasks(Mutex<BTreeMap<String, Weak<AtomicBool>>>);
+struct Tasks(Mutex<HashMap<String, Weak<AtomicBool>>>);
 
 impl<DB: Backend> Queue<DB> {
     /// Sends no notifications from this queue's pool, for any of its inboxes. Other processes then find a message when they

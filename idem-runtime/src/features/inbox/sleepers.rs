@@ -1,7 +1,7 @@
 //! Wakes sleeping rows. A row *sleeps*, without a due time, while it is behind another row of its key. Once it is the
 //! first row of its *lane*, the queue of that key, it has to be woken: it gets a due time again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use sqlx::Pool;
@@ -116,7 +116,7 @@ impl Sleepers {
         self.searched = Some(Instant::now());
 
         // Advance the cursors. A handler whose page was not full is finished.
-        let mut page_sizes: BTreeMap<String, i64> = BTreeMap::new();
+        let mut page_sizes: HashMap<String, i64> = HashMap::new();
         let mut has_timers = false;
         for (handler, last_id, sleeping) in read(&rows, |row| Ok((row.text(1)?, row.number(2)?, row.number(3)?)))? {
             if let Some(cursor) = self.cursors.get_mut(&handler) {

@@ -3,7 +3,7 @@
 //! Workers that share a source and a program's name are versions of that program. Each source is judged by itself, so a worker is
 //! only replaced on a source by one that reads it.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::time::SystemTime;
 
 use crate::features::health::thresholds::DEPLOY;
@@ -90,8 +90,8 @@ impl Process {
 }
 
 /// Returns each handler's `consumer`, with each of its patterns.
-fn routes(consumer: &Consumer) -> BTreeSet<(&String, &String)> {
-    let mut routes = BTreeSet::new();
+fn routes(consumer: &Consumer) -> HashSet<(&String, &String)> {
+    let mut routes = HashSet::new();
     for handler in &consumer.handlers {
         routes.extend(handler.patterns.iter().map(|pattern| (&handler.consumer, pattern)));
     }

@@ -133,7 +133,9 @@ impl Replicas {
         let selects = [Process::select(DB::SYNTAX, "report", "1 = 1"), Pause::SELECT.to_owned()];
         let result = run(&mut guard, &selects).await?;
         let mut processes = read(&result, Process::TAG, Process::read)?;
-        processes.sort_by_cached_key(|process| (process.service.clone(), process.started, process.id));
+        sort_by_key(&mut processes, |process| {
+            (process.service.clone(), process.started, process.id)
+        });
         let pauses = read(&result, Pause::TAG, Pause::read)?;
         Ok(Some(Self { processes, pauses }))
     }

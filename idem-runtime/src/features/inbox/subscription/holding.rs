@@ -4,7 +4,7 @@
 //! too. A timer is held instead, so that the earlier message can still cancel it. Settling or dropping a copy wakes it. Each side
 //! commits its change and then reads the other's, so at least one sees both.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
 use crate::backend::Backend;
@@ -133,7 +133,7 @@ impl<DB: Backend> Subscription<DB> {
         // A copy that was settled meanwhile could not wake its timer.
         let lane_of_copy = |(hold, wait): &(&Hold, &TimerWait)| lane(self.queue.name(), &wait.handler, &hold.key);
         let lanes: Vec<i64> = waits.iter().map(lane_of_copy).collect();
-        let occupied = BTreeMap::from_iter(self.queue.look_up(&lanes, &[]).await?.lanes);
+        let occupied: HashMap<_, _> = HashMap::from_iter(self.queue.look_up(&lanes, &[]).await?.lanes);
         for ((hold, wait), lane) in waits.iter().zip(lanes) {
             if occupied.get(&lane) != Some(&wait.first) {
                 self.sleepers.add_id(hold.row.id);

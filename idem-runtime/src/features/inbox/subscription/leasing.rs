@@ -1,6 +1,6 @@
 //! Decides which of the rows that a search has found are leased, and leases them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use crate::backend::Backend;
 use crate::error::Error;
@@ -177,7 +177,7 @@ impl<DB: Backend> Subscription<DB> {
 
         // Return the leased rows in the order of `chosen`. Any other was locked, or taken by another process.
         let read = read(taken, Taken::read)?.into_iter();
-        let mut read: BTreeMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
+        let mut read: HashMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
         let mut taken = Vec::new();
         for row in chosen {
             let leased = match read.remove(&row.id) {

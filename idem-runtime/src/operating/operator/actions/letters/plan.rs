@@ -18,6 +18,7 @@ use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::decode::{EVENT_KEY, ORDERED};
 use crate::util::finding::counted;
+use crate::util::sort::sort_by_key;
 
 /// How many dead letters one query of a plan reads.
 const PAGE: usize = 5000;
@@ -92,7 +93,7 @@ pub struct LetterPlan {
 
 impl LetterPlan {
     pub(crate) fn new(action: LetterAction, mut letters: Vec<PlannedLetter>, names_one: bool) -> Self {
-        letters.sort_unstable_by_key(|letter| (letter.version, letter.id));
+        sort_by_key(&mut letters, |letter| (letter.version, letter.id));
         Self {
             action,
             undone: Vec::new(),

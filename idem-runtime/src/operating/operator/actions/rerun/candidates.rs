@@ -8,6 +8,7 @@ use crate::features::finished::call::CallOutcome;
 use crate::features::finished::entry::{Finished, FinishedCall};
 use crate::operating::operator::actions::rerun::plan::Rerun;
 use crate::operating::operator::forms::spellings;
+use crate::util::sort::sort_by_key;
 
 /// A kept message that the handler has processed or skipped.
 pub(super) struct Candidate {
@@ -108,7 +109,7 @@ impl<'c> Claimants<'c> {
         }
         let mut by_maker: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
         for mut indexes in by_key.into_values() {
-            indexes.sort_by_key(|index| candidates[*index].rank(rerun));
+            sort_by_key(&mut indexes, |index| candidates[*index].rank(rerun));
             if let Some((maker, others)) = indexes.split_first() {
                 by_maker.entry(*maker).or_default().extend(others);
             }
