@@ -337,7 +337,8 @@ async fn p14_an_event_that_was_often_redelivered_keeps_its_place_in_ones_own_quo
     publish(KEYS).await;
 
     let queue = idem_consume::rabbitmq::Queue::new(Rabbit::url(), name).single_active_consumer();
-    let service = bare_service(&world).await.broker(queue.delivery_limit(1000), Id::Event);
+    let queue = queue.delivery_limit(1000).prefetch(1);
+    let service = bare_service(&world).await.broker(queue, Id::Event);
     let applied = until("the events", async || world.effects().await.len() == 2);
     service.run_until(applied).await.unwrap();
     assert_in_order(&world).await;
