@@ -155,14 +155,7 @@ impl Caller {
             if row.is_delayed()
                 && let Some(later) = self.cancellations::<DB>(conn, queue, &row.id).await?.later
             {
-                // That cancellation has now removed something, so it returns `true` if its message is rerun too.
-                let update = format!(
-                    "UPDATE idem_finished SET message_type = {} WHERE {} AND digest = {}",
-                    DB::SYNTAX.literal(&row.topic),
-                    are_cancellations::<DB>(queue, &row.id),
-                    DB::SYNTAX.literal(&later)
-                );
-                DB::query(conn, update).await?;
+                note_removal::<DB>(conn, queue, &row, &later).await?;
             } else {
                 wanted.push(row);
             }
@@ -175,6 +168,29 @@ impl Caller {
         let digest = Sha256::digest(format!("{queue}\0{id}\0{}", self.message_id));
         hex::encode(&digest[..16])
     }
+}
+
+/// Notes that the cancellation with this digest has stopped the row, so that it returns `true` if its message is rerun too. If the id
+/// has been delivered, that cancellation was too late, and stays so.
+async fn note_removal<DB: Backend>(
+    conn: &mut DB::Connection,
+    queue: &str,
+    row: &NewRow,
+    digest: &str,
+) -> sqlx::Result<()> {
+    let sql = DB::SYNTAX;
+    let id = sql.literal(&row.id);
+    let delivered = format!("SELECT 1 FROM idem_finished WHERE message_id = {id} AND is_whole IS NOT NULL LIMIT 1");
+    if !DB::query(conn, delivered).await?.rows.is_empty() {
+        return Ok(());
+    }
+    let update = format!(
+        "UPDATE idem_finished SET message_type = {} WHERE {} AND digest = {}",
+        sql.literal(&row.topic),
+        are_cancellations::<DB>(queue, &row.id),
+        sql.literal(digest)
+    );
+    DB::query(conn, update).await.map(drop)
 }
 
 /// Builds the SQL condition for the rows that record a cancellation of this id.

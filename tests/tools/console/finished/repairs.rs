@@ -472,6 +472,28 @@ async fn p19_a_cancellation_that_has_stopped_a_reruns_deadline_is_in_time_in_its
 }
 
 #[tokio::test]
+async fn p19_a_cancellation_that_came_after_its_deadline_stays_too_late_in_a_rerun() {
+    let shop = Shop::new().await;
+    let service = shop.keeping().on("placed", set_deadline).on("paid", ship_if_in_time);
+    shop.run(service.on("expired", book), async || {
+        shop.send("placed", ["placed"], "order").await;
+        wait_for_due_messages(&shop).await;
+        shop.execute("UPDATE idem_inbox SET due_at = 1").await;
+        shop.drain().await;
+        shop.send("paid", ["paid"], "order").await;
+        let calls = "idem_finished WHERE outcome = 'processed'";
+        until("the kept calls", async || shop.count(calls).await == 3).await;
+        shop.now().await;
+        for rerun in ["rerun deadlines --id placed --yes", "rerun shipments --id paid --yes"] {
+            assert_eq!(shop.json(rerun).await["queued"], 1);
+            wait_for_due_messages(&shop).await;
+        }
+    })
+    .await;
+    assert_eq!(shop.applied("order").await, ["order false"; 2]);
+}
+
+#[tokio::test]
 async fn p13_the_good_release_of_an_earlier_rerun_is_not_taken_for_the_only_one() {
     let shop = shop_after_a_rolling_deploy().await;
     let since = shop.now().await;
