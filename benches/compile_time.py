@@ -34,7 +34,7 @@ graphile_worker = { version = "=0.14.1", default-features = false, features = ["
 # The packages that count as the library: idem's, or the peer's.
 LIBRARY = ("idem", "graphile_worker")
 # What `--check` allows for the machine code of idem's crates, on x86-64. Unlike seconds, that figure repeats.
-MOST_MEGABYTES_OF_CODE = {"attribute": 2.5, "service": 10.5}
+MOST_MEGABYTES_OF_CODE = {"attribute": 2.45, "service": 10.1}
 
 
 @dataclass
