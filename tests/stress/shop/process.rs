@@ -73,6 +73,9 @@ fn with_short_leases(
 ) -> Service<Db, Payments> {
     if setting("INBOX", "") == "true" {
         orders = orders.wait_in_inbox(Waiting::new().lease(LEASE));
+    } else if !setting("BROKER_URL", "").is_empty() {
+        // The last release ran such a router without an inbox, and this allows a rolling deploy from it.
+        orders = orders.wait_at_broker();
     }
     let relay = idem::Outbox::new(pool).relay(publisher).lease(LEASE).timeout(LEASE);
     let service = if setting("AUDITS", "") == "true" {
@@ -102,7 +105,8 @@ fn audited_shop(pool: &Pool<Db>, orders: Consumer) -> Service<Db, Payments> {
         .on("orders.cancelled", audit)
         .on("orders.shipped", project);
     let service = Service::new(pool, "shop-example").state(Payments::default());
-    service.consume(orders)
+    // Both versions are one executable, so the first contains `audit` without routing to it.
+    service.consume(orders).accept("audit:d7474ce07640")
 }
 
 fn setting(name: &str, default: &str) -> String {
