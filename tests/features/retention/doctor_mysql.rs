@@ -94,7 +94,7 @@ async fn doctor_finds_each_fault_of_the_claims_table() {
             "fingerprint varbinary(16)",
         ),
         (
-            "ALTER TABLE processed_messages MODIFY result text",
+            "ALTER TABLE processed_messages MODIFY result text CHARACTER SET utf8mb4",
             Error,
             "columns",
             "result text",
