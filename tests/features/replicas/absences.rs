@@ -94,8 +94,9 @@ async fn p20_a_handler_goes_on_after_the_rollback_of_a_canary_with_another_handl
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_a_handler_goes_on_while_another_program_with_its_wider_route_is_away() {
     let world = World::in_short_form().await;
-    let _narrow = world.start("paid=first");
     stop(world.start("@job paid=first sent=first"));
+    world.execute(AN_HOUR_PASSES).await;
+    let _narrow = world.start("paid=first");
     world.send("sent", 0..20).await;
     world.send("paid", 20..40).await;
     until("its own messages", async || world.applied("first").await.len() == 20).await;
@@ -105,6 +106,24 @@ async fn p20_a_handler_goes_on_while_another_program_with_its_wider_route_is_awa
         .execute("UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0")
         .await;
     world.ends_with("first", 0..40).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_a_handler_keeps_its_order_while_another_program_with_its_wider_route_restarts() {
+    let world = World::in_short_form().await;
+    let _narrow = world.start("paid=first");
+    stop(world.start("@job paid=first sent=first"));
+    world.send("sent", 0..1).await;
+    // This message has the same key, and the next one another.
+    world.send("paid", 3..5).await;
+    until("the other key", async || world.applied("first").await.contains(&4)).await;
+
+    let _wide = world.start("@job paid=first sent=first");
+    world
+        .execute("UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0 AND due_at IS NOT NULL")
+        .await;
+    world.ends_with("first", [0, 3, 4]).await;
+    assert_eq!(world.applied("first").await, [4, 0, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
