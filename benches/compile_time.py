@@ -60,6 +60,8 @@ def programs(checkout: Path) -> dict[str, tuple[str, str]]:
     with_attempts = with_attempts.replace("credit(&pool,", 'credit(idem::Received::new("").on(&pool),')
     letters = "idem::DeadLetters::new(&pool).migrate().await?;"
     with_attempts = with_attempts.replace("let event", f"{letters} let event")
+    # A throw-away server does not flush its commits.
+    service = service.replace(".run()", '.waive("durability").run()')
     idem = f'idem-sqlx = {{ path = "{checkout}", default-features = false, features = [FEATURES] }}'
     return {
         "attribute-by-hand": ((FILES / "attribute_by_hand.rs").read_text(), ATTRIBUTE),
