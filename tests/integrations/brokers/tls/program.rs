@@ -34,6 +34,7 @@ async fn main() -> anyhow::Result<()> {
             let chain = std::env::var("CLIENT_CERTIFICATE")?;
             let key = std::env::var("CLIENT_KEY")?;
             let queue = rabbitmq::Queue::new(url, "paid").client_certificate(&chain, &key);
+            let queue = queue.single_active_consumer();
             let publisher = rabbitmq::RabbitMq::new(url, "").client_certificate(&chain, &key);
             pass(queue.declare(), publisher).await
         }
