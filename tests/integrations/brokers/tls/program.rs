@@ -34,7 +34,6 @@ async fn main() -> anyhow::Result<()> {
             let chain = std::env::var("CLIENT_CERTIFICATE")?;
             let key = std::env::var("CLIENT_KEY")?;
             let queue = rabbitmq::Queue::new(url, "paid").client_certificate(&chain, &key);
-            let queue = queue.single_active_consumer();
             let publisher = rabbitmq::RabbitMq::new(url, "").client_certificate(&chain, &key);
             pass(queue.declare(), publisher).await
         }
@@ -54,7 +53,8 @@ async fn main() -> anyhow::Result<()> {
 async fn pass(broker: impl Broker, publisher: impl Publisher + 'static) -> anyhow::Result<()> {
     let pool = sqlx::PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
     let service = Service::new(&pool, "shop").on("#", receive).waive("durability");
-    let service = service.broker(broker, Id::Event).publish_to(publisher);
+    // With one event, it does not matter whether the queue keeps an order.
+    let service = service.waive("order").broker(broker, Id::Event).publish_to(publisher);
     let monitor = service.monitor();
     let mut result = Ok(());
     let story = async {
