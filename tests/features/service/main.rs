@@ -163,6 +163,8 @@ impl Test {
     async fn new() -> Self {
         let fixture = Fixture::<Postgres>::new().await;
         let pool = fixture.pool(4).await;
+        // The tests share a process, in which no service starts while two migrated stores lack a tenant.
+        Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
         let table = "CREATE TABLE effects (number bigserial, id text NOT NULL)";
         sqlx::raw_sql(table).execute(&pool).await.unwrap();
         Self {
@@ -199,7 +201,7 @@ impl Test {
             .policy(&policy.attempts(3).without_breaker())
     }
 
-    /// The tests share a process, so each store has its own tenant.
+    /// Names the tenant again, for a test that has replaced the pool.
     fn service(&self, routes: Routes) -> Service<Postgres, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = service.state(self.script.clone()).consume(routes);
