@@ -203,6 +203,7 @@ def types() -> Iterator[Shape]:
             f"order: {generics[name]}",
             "Box::new(Request::new(&pool))" if name == "dyn Trait" else "Request::new(&pool)",
             key=KEYS["method"],
+            arguments={"allow_shared_consumer": ""},
             statements=uses[use],
             generics="<T: Message + Send>" if name == "generic" else "",
         )
