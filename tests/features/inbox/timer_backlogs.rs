@@ -177,6 +177,7 @@ async fn p22_a_locked_outbox_holds_up_timers_and_their_keys_but_no_other_message
     world.fall_due("%").await;
     world.send("book", ["k/later", "other/0"]).await;
     world.until_applied("book other", 1).await;
+    until("the alarm", async || !running.monitor.health().is_healthy()).await;
     assert_eq!(world.script.count("end"), 0);
     locker.close().await.unwrap();
     world.finish([running]).await;
