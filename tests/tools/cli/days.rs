@@ -154,3 +154,41 @@ async fn removed_daily_partitions_are_reported_and_can_be_restored() {
     db.idem(&["days", "create", "--again-from", "yesterday"])
         .fails(2, &["--again-from"]);
 }
+
+#[tokio::test]
+async fn p12_without_retain_an_empty_day_is_dropped_together_with_a_later_expired_one_and_never_by_itself() {
+    let db = Db::postgres().await.migrated();
+    db.idem(&["days", "create", "--retain", "40d"]).done();
+    let first_day = || days(&db.idem(&["days", "--json"]).json())[0].to_owned();
+    let claim = async |consumer: &str, age: u32| {
+        let day = format!("(now() AT TIME ZONE 'UTC')::date - {age}");
+        let values = format!("('{consumer}', 'evt-{age}', {day})");
+        db.sql(&format!(
+            "INSERT INTO processed_messages_by_day (consumer, message_id, day) VALUES {values}"
+        ))
+        .await;
+    };
+    let prune = ["prune", "--window", "clicks=30d", "--redelivery", "4d"];
+
+    let oldest = first_day();
+    claim("clicks", 5).await;
+    db.idem(&prune).done();
+    assert_eq!(first_day(), oldest);
+
+    claim("clicks", 38).await;
+    claim("clicks", 35).await;
+    let before = db.idem(&["days", "--json"]).json();
+    let pruned = db.idem(&[&prune[..], &["--json"]].concat()).json();
+    assert_eq!(db.number("SELECT count(*) FROM processed_messages_by_day").await, 1);
+    // The empty days after the last expired one are still there.
+    let dropped = usize::try_from(pruned["days_dropped"].as_u64().unwrap()).unwrap();
+    assert!((6..=7).contains(&dropped), "{pruned}");
+    assert_eq!(first_day(), days(&before)[dropped]);
+
+    // A consumer without a window keeps its day, and the empty ones before it.
+    let oldest = first_day();
+    claim("billing", 33).await;
+    claim("clicks", 32).await;
+    db.idem(&prune);
+    assert_eq!(first_day(), oldest);
+}

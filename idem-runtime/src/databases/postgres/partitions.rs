@@ -58,7 +58,8 @@ use crate::registry::windows::Windows;
 /// and its messages would run again. [`create_again`](Days::create_again) is the one exception. All consumers of all
 /// programs share the days: a pruner drops a day only once every consumer with claims in it has a window that has
 /// passed, and names the consumers without one in [`Pruned::without_window`]. So give every consumer a window in every
-/// program that prunes. Run a [`Pruner`](crate::Pruner), or call [`create`](Days::create) at least as often as the days
+/// program that prunes. Unless a default window or a handler with `time` covers the whole table, an empty day is only dropped together
+/// with a later one that has expired. Run a [`Pruner`](crate::Pruner), or call [`create`](Days::create) at least as often as the days
 /// created ahead require: with seven days ahead, once a week.
 ///
 /// # Migrating from the plain table

@@ -28,48 +28,108 @@ pub(crate) const CONSUMERS: &str = "WITH RECURSIVE found AS (\
          ORDER BY next.consumer LIMIT 1) FROM found WHERE found.consumer IS NOT NULL) \
      SELECT consumer FROM found WHERE consumer IS NOT NULL";
 
-/// Whether this day's partition is past the retention period of every consumer with claims in it. A consumer without a
+/// Whether a day's partition may be dropped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Expiry {
+    Expired,
+    Kept,
+    /// The partition is empty, and the table as a whole has no retention period, so nothing says when it expires. Days are dropped
+    /// in order, so it goes together with a later one that has expired.
+    WithLaterDay,
+}
+
+impl Expiry {
+    fn is_over(self, has_later_expired: bool) -> bool {
+        self == Self::Expired || (self == Self::WithLaterDay && has_later_expired)
+    }
+}
+
+/// Checks whether this day's partition is past the retention period of every consumer with claims in it. A consumer without a
 /// retention period keeps the partition, and is added to `pruned.without_window`.
-async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, pruned: &mut Pruned) -> sqlx::Result<bool> {
+async fn expiry(
+    conn: &mut PgConnection,
+    table: &Table,
+    windows: &Windows,
+    pruned: &mut Pruned,
+) -> sqlx::Result<Expiry> {
     // `age` is the number of seconds since the day ended, so this day is not over yet.
     if table.age <= 0.0 {
-        return Ok(false);
+        return Ok(Expiry::Kept);
     }
     let is_past = |retain: Retain| retain.seconds().is_some_and(|seconds| table.age > seconds);
     // If the retention period of the whole table has not passed, return before querying the partition. The caller may
     // only be checking for work, under a role that may not read the partitions.
     let table_retention = windows.retain_of_days();
     if table_retention.is_some_and(|retain| !is_past(retain)) {
-        return Ok(false);
+        return Ok(Expiry::Kept);
     }
     let consumers = CONSUMERS.replace("processed_messages", &table.name);
     let consumers: Vec<String> = scalars(conn, &consumers, &[]).await?;
-    // The partition must also be past the retention period of each consumer with claims in it. If the table as a whole
-    // has no retention period, an empty partition is kept, because nothing says when it expires.
-    let is_past_for_others = table_retention.is_some() || !consumers.is_empty();
+    if table_retention.is_none() && consumers.is_empty() {
+        return Ok(Expiry::WithLaterDay);
+    }
+    // The partition must also be past the retention period of each consumer with claims in it.
     let mut of_consumers = consumers.iter().filter_map(|name| windows.retain_of(name));
-    if !is_past_for_others || !of_consumers.all(is_past) {
-        return Ok(false);
+    if !of_consumers.all(is_past) {
+        return Ok(Expiry::Kept);
     }
     let unknown = windows.without_window(&consumers);
-    let is_over = unknown.is_empty();
+    let expiry = if unknown.is_empty() {
+        Expiry::Expired
+    } else {
+        Expiry::Kept
+    };
     for consumer in unknown {
         if !pruned.without_window.contains(&consumer) {
             pruned.without_window.push(consumer);
         }
     }
-    Ok(is_over)
+    Ok(expiry)
+}
+
+/// Returns the position of the newest expired day that no kept one precedes, or 0. The empty days before it can go.
+async fn last_expired(
+    conn: &mut PgConnection,
+    tables: &[Table],
+    windows: &Windows,
+    pruned: &mut Pruned,
+) -> sqlx::Result<usize> {
+    // With a retention period for the whole table, each empty day expires by itself.
+    if windows.retain_of_days().is_some() {
+        return Ok(0);
+    }
+    let mut attached: Vec<_> = tables
+        .iter()
+        .enumerate()
+        .filter(|(_, table)| table.public.is_attached)
+        .collect();
+    // The newest partition is never dropped.
+    attached.pop();
+
+    let mut last = 0;
+    for (position, table) in attached {
+        match expiry(conn, table, windows, pruned).await {
+            Ok(Expiry::Expired) => last = position,
+            Ok(Expiry::WithLaterDay) => {}
+            Ok(Expiry::Kept) => break,
+            // Another process has dropped the partition meanwhile (undefined_table).
+            Err(error) if has_code(&error, &["42P01"]) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(last)
 }
 
 /// Returns the partitions that [`drop_past`] would drop.
 pub(crate) async fn past(conn: &mut PgConnection, windows: &Windows) -> sqlx::Result<Vec<DayTable>> {
     let tables = list_with_sizes(conn).await?;
     let last = tables.iter().rposition(|table| table.public.is_attached);
+    let last_expired = last_expired(conn, &tables, windows, &mut Pruned::default()).await?;
     let mut past = Vec::new();
     for (position, table) in tables.into_iter().enumerate() {
-        let is_over = is_over(conn, &table, windows, &mut Pruned::default()).await?;
+        let expiry = expiry(conn, &table, windows, &mut Pruned::default()).await?;
         let goes = table.public.is_attached || table.is_marked && !table.public.awaits_archive;
-        if is_over && Some(position) != last && goes {
+        if expiry.is_over(position < last_expired) && Some(position) != last && goes {
             past.push(table.public);
         } else if table.public.is_attached {
             break;
@@ -109,11 +169,16 @@ pub(crate) async fn drop_past<S: Sink>(
     // Find the newest attached partition, which is never dropped, whatever its age. It shows up to which day partitions
     // existed, so that none of them is created again.
     let last = tables.iter().rposition(|table| table.public.is_attached);
+    let last_expired = last_expired(conn, &tables, windows, pruned).await?;
     for (position, table) in tables.iter().enumerate() {
         let is_archived = archive.takes() != Takes::Nothing;
+        let position = Position {
+            is_last: Some(position) == last,
+            has_later_expired: position < last_expired,
+        };
 
         // `is_dropped` is false if another process is working on this partition. The rest is then left to it.
-        let is_dropped = match detach_if_over(conn, table, windows, Some(position) == last, is_archived, pruned).await {
+        let is_dropped = match detach_if_over(conn, table, windows, position, is_archived, pruned).await {
             Ok(true) => match drop_table(conn, &table.name, archive, pruned).await? {
                 Ok(is_dropped) => is_dropped,
                 Err(error) => return Ok(Err(error)),
@@ -145,15 +210,23 @@ pub(crate) async fn drop_past<S: Sink>(
     Ok(Ok(()))
 }
 
+/// Where a day stands among the others.
+#[derive(Clone, Copy)]
+struct Position {
+    /// The newest partition always stays.
+    is_last: bool,
+    has_later_expired: bool,
+}
+
 /// Detaches this day's partition if it is past all retention periods. Returns whether it is now detached and may be
 /// dropped.
 ///
-/// The newest partition (`is_last`) always stays. `is_archived` says whether the caller archives the claims.
+/// `is_archived` says whether the caller archives the claims.
 async fn detach_if_over(
     conn: &mut PgConnection,
     table: &Table,
     windows: &Windows,
-    is_last: bool,
+    position: Position,
     is_archived: bool,
     pruned: &mut Pruned,
 ) -> sqlx::Result<bool> {
@@ -164,7 +237,8 @@ async fn detach_if_over(
         // one.
         run(conn, detach("FINALIZE")).await?;
     }
-    if !is_over(conn, table, windows, pruned).await? || is_last {
+    let expiry = expiry(conn, table, windows, pruned).await?;
+    if !expiry.is_over(position.has_later_expired) || position.is_last {
         return Ok(false);
     }
 
