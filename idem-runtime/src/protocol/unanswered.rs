@@ -98,7 +98,7 @@ pub(crate) async fn limit_lock_waits<DB: Backend, T>(pool: Option<Pool<DB>>, mut
     }
 }
 
-/// Cancels the long waits of all of this user's processes, at most once in an [`INTERVAL`]. After a failure, the next call tries again.
+/// Cancels the long waits of all of this user's processes in this database, at most once in an [`INTERVAL`]. After a failure, the next call tries again.
 async fn cancel_lock_waits<DB: Backend>(pool: Pool<DB>) {
     let abandoned: Arc<Abandoned> = PoolState::for_pool(&pool).shared(Abandoned::default);
     let (Some(cancel), Some(_turn)) = (DB::CANCEL_LOCK_WAITS, abandoned.cancelling.try_lock()) else {

@@ -13,8 +13,9 @@ use idem::idempotent;
 use idem::inbox::Queue;
 use idem_consume::Inbox;
 use idem_consume::inbox::{Acceptance, Verified, Webhook};
-use idem_tests::Fixture;
 use idem_tests::consuming::until;
+use idem_tests::{Fixture, own};
+use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Postgres};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
@@ -26,13 +27,21 @@ async fn count(pool: &PgPool, rows: &str) -> i64 {
     sqlx::query_scalar(select).fetch_one(pool).await.unwrap()
 }
 
-/// A write commits by itself only on a connection that keeps prepared statements.
 async fn prepared_pool(fixture: &Fixture<Postgres>, connections: u32) -> PgPool {
-    let options = fixture.options(connections);
+    prepare(
+        fixture.options(connections),
+        fixture.url.parse().unwrap(),
+        fixture.name(),
+    )
+    .await
+}
+
+/// A write commits by itself only on a connection that keeps prepared statements.
+async fn prepare(options: PgPoolOptions, login: PgConnectOptions, tenant: &str) -> PgPool {
     let options = options.after_connect(|conn, _| Box::pin(sqlx::query("SELECT 1").execute(conn).map_ok(drop)));
-    let pool = options.connect(&fixture.url).await.unwrap();
+    let pool = options.connect_with(login).await.unwrap();
     idem::effects::set_namespace("test");
-    idem::Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
+    idem::Tenant::new(tenant).unwrap().assign(&pool).unwrap();
     idem::migrate(&pool).await.unwrap();
     idem::DeadLetters::new(&pool).migrate().await.unwrap();
     pool
@@ -139,6 +148,41 @@ async fn p9_the_server_ends_the_wait_of_a_call_for_a_locked_ledger() {
     lock.commit().await.unwrap();
     assert!(charge(&pool, 1).await.unwrap().is_processed());
     assert!(remind(&pool, 1).await.unwrap().is_processed());
+}
+
+/// A session in another role than its login's can neither see nor cancel that login's statements.
+#[tokio::test(flavor = "multi_thread")]
+async fn p9_the_wait_for_a_locked_ledger_also_ends_if_the_login_sets_a_role_but_only_in_its_own_database() {
+    let server = tokio::task::block_in_place(|| own::Postgres::start(own::Settings::default()));
+    let admin = PgPool::connect(&server.url("postgres")).await.unwrap();
+    for statement in [
+        "CREATE ROLE owner; CREATE ROLE app LOGIN IN ROLE owner; ALTER ROLE app SET role = owner",
+        "GRANT ALL ON SCHEMA public TO owner",
+        "CREATE DATABASE other OWNER owner",
+    ] {
+        admin.execute(statement).await.unwrap();
+    }
+    let login = (*admin.connect_options()).clone().username("app");
+
+    // Another database has a statement of the same login that looks like one of ours.
+    let other = PgPool::connect_with(login.clone().database("other")).await.unwrap();
+    other.execute("CREATE TABLE t ()").await.unwrap();
+    let mut other_lock = other.begin().await.unwrap();
+    other_lock.execute("LOCK TABLE t").await.unwrap();
+    let bystander = tokio::spawn(async move { other.execute("/* idem: waits 10s */ SELECT FROM t").await });
+
+    let pool = prepare(PgPoolOptions::new().max_connections(2), login, "roles").await;
+    assert!(charge(&pool, 0).await.unwrap().is_processed());
+    let mut lock = admin.begin().await.unwrap();
+    lock.execute("LOCK TABLE idem_effects").await.unwrap();
+    let call = tokio::spawn(async move { charge(&pool, 1).await });
+    until("the write", async || call.is_finished()).await;
+    let error = call.await.unwrap().unwrap_err();
+    assert_matches!(error.downcast_ref(), Some(idem::Error::InFlight(_)), "{error:?}");
+    assert_eq!(count(&admin, &waiting_for("idem_effects")).await, 0);
+
+    other_lock.commit().await.unwrap();
+    bystander.await.unwrap().unwrap();
 }
 
 #[tokio::test]

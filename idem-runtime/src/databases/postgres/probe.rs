@@ -25,15 +25,18 @@ impl Probe for Postgres {
     // An idle session also runs a transaction when it catches up with other sessions' changes to the catalog.
     const COUNTER_STEP: Option<i64> = Some(1);
 
-    // `bound::alone` adds the comment. A COMMIT that waits for a standby has another `wait_event`.
+    // `bound::alone` adds the comment. A COMMIT that waits for a standby has another `wait_event`. A session that has taken a role
+    // can neither see nor cancel its login's statements, so this query and the next leave that role.
     const CANCEL_LOCK_WAITS: Option<&str> = Some(
-        "SELECT pg_cancel_backend(pid) FROM pg_catalog.pg_stat_activity WHERE usename = session_user \
+        "SET LOCAL ROLE NONE; \
+         SELECT pg_cancel_backend(pid) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND datname = current_database() \
          AND starts_with(query, '/* idem: waits 10s */') AND wait_event = 'relation' AND query_start <= now() - interval '10s'",
     );
 
     fn count_stuck_sessions(age: Duration) -> Option<Script> {
         Some(Script::from(format!(
-            "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \
+            "SET LOCAL ROLE NONE; \
+             SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \
              AND (backend_xid IS NOT NULL OR wait_event_type = 'Lock') AND query_start <= now() - interval '{} ms'",
             age.as_millis()
         )))
