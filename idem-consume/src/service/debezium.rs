@@ -25,10 +25,35 @@ const TABLE: [&str; 4] = [
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WithSchema<'a> {
-    #[serde(rename = "schema")]
-    _schema: &'a RawValue,
+    #[serde(borrow)]
+    schema: &'a RawValue,
     #[serde(borrow)]
     payload: &'a RawValue,
+}
+
+/// The schema of an event's data. Its fields are the row before and after the change.
+#[derive(Deserialize)]
+struct Schema {
+    fields: Vec<Field>,
+}
+
+#[derive(Deserialize)]
+struct Field {
+    field: String,
+    #[serde(rename = "type")]
+    kind: String,
+    name: Option<String>,
+}
+
+impl WithSchema<'_> {
+    /// The name of the row's schema, such as `shop.public.orders.Value`, which a migration does not change.
+    fn row_schema_name(&self) -> Option<String> {
+        let schema: Schema = serde_json::from_str(self.schema.get()).ok()?;
+        let mut fields = schema.fields.into_iter();
+        fields
+            .find(|field| field.field == "after" && field.kind == "struct")?
+            .name
+    }
 }
 
 /// Whether this handler's key is an id that Debezium has made from a position in the database's log. A handler with a version or a
@@ -59,11 +84,19 @@ pub(super) async fn id_of_row<DB: Backend>(
     };
     let event = original.as_deref().unwrap_or(opened);
     let data = event.payload(payload);
-    if let Some(id) = earlier_id(message.pool(), handler, message.id(), data).await? {
-        return Ok(id.into());
-    }
-
+    let with_schema = serde_json::from_slice::<WithSchema<'_>>(data).ok();
+    let row = with_schema.as_ref().map_or(data, |both| both.payload.get().as_bytes());
     let table = TABLE.map(|name| exact_header(&event.headers, name).unwrap_or_default());
-    let row = serde_json::from_slice::<WithSchema<'_>>(data).map_or(data, |both| both.payload.get().as_bytes());
-    Ok(id_with_content(message.id(), &table, row).into())
+    let mut id = id_with_content(message.id(), &table, row);
+
+    // Under `extension.attributes.enable=false`, only the schema names the table. 0.2.0 has claimed such rows without it.
+    let mut without_table = None;
+    if table.iter().all(|attribute| attribute.is_empty())
+        && let Some(name) = with_schema.as_ref().and_then(WithSchema::row_schema_name)
+    {
+        let with_table = id_with_content(message.id(), &[name.as_bytes()], row);
+        without_table = Some(std::mem::replace(&mut id, with_table));
+    }
+    let earlier = earlier_id(message.pool(), handler, message.id(), data, without_table).await?;
+    Ok(earlier.unwrap_or(id).into())
 }

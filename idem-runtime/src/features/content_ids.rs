@@ -19,10 +19,11 @@ pub fn id_with_content(id: &str, labels: &[&[u8]], content: &[u8]) -> String {
     format!("{id}#{}", hash(labels, content))
 }
 
-/// Returns the id under which a release before 0.2.0 has claimed the message with this content, if one has.
+/// Returns the id under which an earlier release has claimed the message with this content, if one has.
 ///
 /// 0.1.9 let the first message claim the plain id, with a hash of its content as the fingerprint, and gave the others that hash in
-/// their ids. A claim of an earlier release has no fingerprint, and stands for all messages with its id.
+/// their ids. A claim of an earlier release has no fingerprint, and stands for all messages with its id. `id_in_0_2_0` is the
+/// id that 0.2.0 has given the message, if that differs from today's.
 ///
 /// # Errors
 ///
@@ -32,6 +33,7 @@ pub async fn earlier_id<DB: Backend>(
     handler: &Handler,
     id: &str,
     content: &[u8],
+    id_in_0_2_0: Option<String>,
 ) -> Result<Option<String>, Error> {
     let hash = hash(&[], content);
     let with_hash = format!("{id}#{hash}");
@@ -42,7 +44,9 @@ pub async fn earlier_id<DB: Backend>(
 
     let sql = DB::SYNTAX;
     let consumer = sql.literal(handler.consumer);
-    let keys = one_of("message_id", [&plain, &hashed].map(|key| sql.literal(key.as_str())));
+    let key_in_0_2_0 = id_in_0_2_0.as_deref().and_then(|id| EncodedKey::new(id).ok());
+    let keys = [&plain, &hashed].into_iter().chain(&key_in_0_2_0);
+    let keys = one_of("message_id", keys.map(|key| sql.literal(key.as_str())));
     let from = |table| format!("SELECT message_id, fingerprint FROM {table} WHERE consumer = {consumer} AND {keys}");
     let mut select = from("processed_messages");
     if handler.has_argument("time") && DB::FIND_CLAIMS_BY_DAY.is_some() {
@@ -51,8 +55,12 @@ pub async fn earlier_id<DB: Backend>(
 
     let digest = Digest::compute(&hash).ok();
     for row in autonomous::run_on_or(pool, &select, failed).await?.rows {
-        if row.text(0).map_err(failed)? == hashed.as_str() {
+        let key = row.text(0).map_err(failed)?;
+        if key == hashed.as_str() {
             return Ok(Some(with_hash));
+        }
+        if key != plain.as_str() {
+            return Ok(id_in_0_2_0);
         }
         let is_its = |stored: Vec<u8>| digest.is_some_and(|digest| digest.compare(&stored) == Comparison::Same);
         if row.optional_bytes(1).map_err(failed)?.is_none_or(is_its) {

@@ -215,3 +215,42 @@ async fn p17_the_claims_of_0_1_9_make_their_rows_duplicates_and_no_others() {
     test.settle(routes(&test, true)).await;
     assert_eq!(test.sorted_effects().await, ["row 2"]);
 }
+
+/// Sends a row as Debezium does with `extension.attributes.enable=false`. `side` is `before` for a deletion.
+fn send_row_without_attributes(test: &Test, table: &str, side: &str, row: u32) {
+    let field =
+        |field| json!({"type": "struct", "fields": [], "name": format!("shop.public.{table}.Value"), "field": field});
+    let schema = json!({
+        "type": "struct", "fields": [field("before"), field("after")], "name": "io.debezium.connector.postgresql.Data",
+    });
+    let data = json!({"schema": schema, "payload": {side: {"id": row}}});
+    let event =
+        json!({"specversion": "1.0", "source": "/debezium/postgresql/shop", "id": ID, "type": "Row", "data": data});
+    test.send("queue", "", &event.to_string());
+}
+
+#[tokio::test]
+async fn p2_equal_rows_of_two_tables_each_take_effect_if_only_their_schemas_name_the_tables() {
+    let test = Test::new().await;
+    for table in ["orders", "invoices", "orders"] {
+        for row in 0..10 {
+            send_row_without_attributes(&test, table, if row < 5 { "after" } else { "before" }, row);
+        }
+    }
+    test.settle(routes(&test, true)).await;
+    assert_eq!(test.effects().await.len(), 20);
+}
+
+#[tokio::test]
+async fn p17_a_claim_that_0_2_0_has_made_without_a_table_makes_its_row_a_duplicate_and_no_other() {
+    let test = Test::new().await;
+    test.settle(routes(&test, true)).await;
+    let key = format!("/debezium/postgresql/shop {ID}#59cdced33f04def2f8d0ad17c73434dd");
+    let outcome = idem::once(&test.pool, "rows", key, async |_| anyhow::Ok(())).await;
+    assert!(outcome.unwrap().is_processed());
+    for row in 0..2 {
+        send_row_without_attributes(&test, "orders", "after", row);
+    }
+    test.settle(routes(&test, true)).await;
+    assert_eq!(test.effects().await.len(), 1);
+}
