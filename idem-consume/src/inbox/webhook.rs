@@ -66,6 +66,7 @@ pub struct Webhook {
     key: Option<&'static str>,
     /// The mode of Stripe's events that the program has asked for.
     livemode: Option<bool>,
+    has_several_secrets: bool,
     /// Warnings about secrets that look wrong. These texts never quote a secret.
     doubts: Vec<&'static str>,
 }
@@ -166,13 +167,15 @@ impl Webhook {
             max_bytes: DEFAULT_MAX_BYTES,
             key: None,
             livemode: None,
+            has_several_secrets: false,
             doubts: Vec::new(),
         }
     }
 
     /// Also accepts this secret, during a rotation. Fails if it is invalid, or if the webhook has your own function.
     ///
-    /// A secret that cannot be right, such as an API key or one in quotes, causes a warning at startup.
+    /// A secret that cannot be right, such as an API key or one in quotes, causes a warning at startup. For Stripe, also call
+    /// [`livemode`](Self::livemode), because test events become dead letters otherwise.
     ///
     /// ```
     /// # use idem::prelude::*;
@@ -188,7 +191,9 @@ impl Webhook {
                     .to_owned(),
             ));
         };
-        keys.extend(secrets::keys(*sender, secret).map_err(|fault| Error::Settings(fault.to_owned()))?);
+        let new_keys = secrets::keys(*sender, secret).map_err(|fault| Error::Settings(fault.to_owned()))?;
+        self.has_several_secrets |= !keys.is_empty() && !new_keys.iter().any(|key| keys.contains(key));
+        keys.extend(new_keys);
         self.doubts.extend(secrets::doubt(*sender, secret));
         Ok(self)
     }
@@ -244,7 +249,7 @@ impl Webhook {
     /// |---|---|---|
     /// | `livemode(true)` | gets a 204, and is only counted | is handled |
     /// | `livemode(false)` | is handled | becomes a dead letter |
-    /// | none | is handled, but one of a connected account becomes a dead letter | is handled |
+    /// | none | is handled, but becomes a dead letter if it is from a connected account, or the webhook has several secrets | is handled |
     ///
     /// The replay of such a dead letter checks the mode again, so the webhook has to be running then, in this process or in a
     /// service on the same database.

@@ -60,6 +60,30 @@ async fn p18_without_livemode_only_a_connected_accounts_test_event_is_a_dead_let
 }
 
 #[tokio::test]
+async fn p18_with_several_secrets_and_no_livemode_a_test_event_is_a_dead_letter_until_the_program_asks_for_it() {
+    let world = World::new().await;
+    work(&world).await;
+    let with_two_secrets = || stripe().or_secret("whsec_other").unwrap();
+    let route = app(&world, with_two_secrets());
+    assert_eq!(status(&route, in_mode("test", false)).await, 204);
+    assert_eq!(status(&route, in_mode("live", true)).await, 204);
+
+    // Outside of a rotation, both settings may hold the same secret.
+    let route = app(&world, stripe().or_secret(&format!("{SECRET}\n")).unwrap());
+    assert_eq!(status(&route, in_mode("one-secret", false)).await, 204);
+    work(&world).await;
+    let mut applied = world.applied("book").await;
+    applied.sort();
+    assert_eq!(applied, ["book live", "book one-secret"]);
+    let [error] = errors(&world).await.try_into().unwrap();
+    assert!(error.contains("`.livemode(is_production)`"), "{error}");
+
+    let _staging = app(&world, with_two_secrets().livemode(false).unwrap());
+    replay(&world).await;
+    assert_eq!(world.applied("book test").await, ["book test"]);
+}
+
+#[tokio::test]
 async fn p18_the_replay_of_an_event_in_another_mode_checks_the_mode_again() {
     for (is_live, first_setting) in [(false, None), (true, Some(false))] {
         let world = World::new().await;

@@ -8,6 +8,7 @@ use idem::{Backend, Received};
 use serde::Deserialize;
 use sqlx::Pool;
 
+use crate::inbox::webhook::Webhook;
 use crate::inbox::webhook::traffic::Traffic;
 use crate::message::origin;
 
@@ -26,16 +27,18 @@ pub(super) enum Admission {
 #[derive(Default, Deserialize)]
 struct Event {
     livemode: Option<bool>,
-    /// Only Connect sends both modes to one endpoint, and its events have this.
+    /// Connect sends both modes to one endpoint, and its events have this.
     account: Option<String>,
 }
 
-/// Decides about an event. `wanted` is the webhook's `livemode`.
-pub(super) fn admit(body: &[u8], wanted: Option<bool>) -> Admission {
+/// Decides about an event that this webhook has verified.
+pub(super) fn admit(body: &[u8], webhook: &Webhook) -> Admission {
     let event: Event = serde_json::from_slice(body).unwrap_or_default();
-    match (event.livemode, wanted) {
+    // Each mode has its own secret.
+    let may_get_both_modes = event.account.is_some() || webhook.has_several_secrets;
+    match (event.livemode, webhook.livemode) {
         (Some(false), Some(true)) => Admission::LeaveOut,
-        (Some(false), None) if event.account.is_some() => Admission::DeadLetter("test"),
+        (Some(false), None) if may_get_both_modes => Admission::DeadLetter("test"),
         (Some(true), Some(false)) => Admission::DeadLetter("live"),
         _ => Admission::Accept,
     }
@@ -45,7 +48,7 @@ pub(super) fn admit(body: &[u8], wanted: Option<bool>) -> Admission {
 pub(crate) fn check(message: &Received) -> Result<(), &'static str> {
     match origin::text(message, HEADER) {
         Some("test") => Err(
-            "this is a test event of a connected account, and Stripe Connect also sends those to a live endpoint. Call \
+            "this is a test event, and a webhook with several secrets or connected accounts can get those in production too. Call \
              `.livemode(is_production)` on the `Webhook`, with a value from your configuration. Then drop this dead letter in \
              production, and replay it elsewhere while the webhook is running",
         ),

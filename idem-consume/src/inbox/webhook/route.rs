@@ -159,7 +159,7 @@ impl<DB: Backend> Endpoint<DB> {
         let mut acceptance = self.verify(&head, &upload.bytes).await?;
 
         if let Check::Signed(Sender::Stripe, _) = self.webhook.check {
-            match mode::admit(&upload.bytes, self.webhook.livemode) {
+            match mode::admit(&upload.bytes, &self.webhook) {
                 Admission::Accept => {}
                 // Answer with a success, so that the event is not sent again.
                 Admission::LeaveOut => {
