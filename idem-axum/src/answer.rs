@@ -146,7 +146,7 @@ fn failed(error: &(dyn StdError + 'static)) -> Problem {
 /// Logs the start of a handler's error, which may quote a whole request.
 fn log_failure(error: &(dyn StdError + 'static)) {
     let error = describe(error);
-    let error = &*redact(&error);
+    let error = &*redact(&error, &[]);
     tracing::error!(error, "an endpoint has failed");
 }
 

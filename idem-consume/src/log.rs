@@ -1,10 +1,9 @@
 //! Writes warnings and errors to `tracing`, or to stderr if no subscriber would show them.
 
-use std::borrow::Cow;
 use std::io::Write as _;
 use std::time::Duration;
 
-use idem::internal::redact;
+use idem::internal::{describe, redact, redact_urls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -37,21 +36,26 @@ pub(crate) fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(1000)]
 }
 
-/// Like [`shown`], for an error. It also cuts the secrets from URLs.
-pub(crate) fn shown_error(error: &str) -> Cow<'_, str> {
+/// Like [`shown`], for an error. It also cuts the secrets from URLs, unless those are part of a `public` text.
+pub(crate) fn shown_error(error: &str, public: &[&str]) -> String {
     if !idem::internal::shows_keys() {
         return "(hidden)".into();
     }
-    redact(error)
+    redact(error, public)
 }
 
 /// Prepares one of the loop's own errors for the log. Such errors rarely quote a message, so they are hidden only if
 /// the program hides all data.
-pub(crate) fn loop_error(error: &str) -> Cow<'_, str> {
+pub(crate) fn loop_error(error: &str, public: &[&str]) -> String {
     if idem::observe::hides_data() {
         return "(hidden)".into();
     }
-    redact(error)
+    redact(error, public)
+}
+
+/// Describes an error of the start for the log, at any length. Only its causes can be foreign, so its own text stays whole.
+pub(crate) fn start_error(error: &(dyn std::error::Error + 'static)) -> String {
+    redact_urls(&describe(error), &[&error.to_string()]).into_owned()
 }
 
 /// How many failures are logged in one period.
@@ -99,7 +103,7 @@ impl FailureLog {
             let Failure { consumer, handler, .. } = failure;
             let id = shown(failure.id);
             let key = shown(failure.key);
-            let error = &*shown_error(failure.error);
+            let error = &*shown_error(failure.error, &[id, key]);
             let rounded = Duration::from_secs(after.saturating_add(Duration::from_millis(500)).as_secs());
             let retry_in = idem::internal::duration::write(rounded);
             announce!(
@@ -124,7 +128,7 @@ impl FailureLog {
             let Failure { consumer, handler, .. } = failure;
             let id = shown(failure.id);
             let key = shown(failure.key);
-            let error = &*shown_error(failure.error);
+            let error = &*shown_error(failure.error, &[id, key]);
             // The error's text may already end with the advice.
             if let Some(advice) = advice.filter(|advice| !error.contains(advice)) {
                 announce!(

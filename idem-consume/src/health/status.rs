@@ -16,7 +16,7 @@ use crate::health::judge::{Verdict, judge_for_all};
 use crate::health::meters::{GaugeGuard, Meters};
 use crate::health::progress::Progress;
 use crate::health::wait::{Source, Wait, Why};
-use crate::log::{FailureLog, announce};
+use crate::log::{FailureLog, announce, loop_error};
 use crate::stop::Deadline;
 
 /// A consumer's state at one moment.
@@ -320,12 +320,17 @@ impl Status {
 
     /// Logs and counts an error that the consumer recovers from, and keeps it as the health's `last_error`.
     pub(crate) fn report(&self, error: &Error) {
-        self.report_text(describe(error));
+        self.report_with(describe(error), &[&error.to_string()]);
     }
 
     pub(crate) fn report_text(&self, error: String) {
+        self.report_with(error, &[]);
+    }
+
+    /// `own_texts` are the parts of the error that idem has written, whose URLs stay whole.
+    fn report_with(&self, error: String, own_texts: &[&str]) {
         self.meters.errors.increment();
-        tracing::warn!(target: "idem", consumer = self.consumer, error = &*crate::log::loop_error(&error), "the consumer's loop met an error");
+        tracing::warn!(target: "idem", consumer = self.consumer, error = loop_error(&error, own_texts), "the consumer's loop met an error");
         self.note_error(error);
     }
 

@@ -396,7 +396,7 @@ impl PartHandle {
                 .map_or_else(SystemTime::now, |failure| failure.since);
             watched.failure = Some(Condition::new(reason, since));
             watched.last_failure = Some(now(reason));
-            let reason = one_line(&loop_error(reason));
+            let reason = one_line(&loop_error(reason, &[]));
             announce!(ERROR, "a loop of the service is started again", part, reason);
         }
     }

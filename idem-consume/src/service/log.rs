@@ -60,7 +60,7 @@ pub(super) async fn health(monitor: &Monitor) -> ! {
                 // Log only at the second check in a row, so that a brief stall stays quiet, and a long one is logged
                 // once.
                 if *seen == 2 {
-                    let reason = one_line(&shown_error(&stall.reason));
+                    let reason = one_line(&shown_error(&stall.reason, &[]));
                     announce!(WARN, "the service is unhealthy", service, part, reason);
                 }
             } else if stalled.remove(part).is_some_and(|seen| seen >= 2) {

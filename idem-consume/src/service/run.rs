@@ -10,8 +10,8 @@ use idem::internal::compiled::entry;
 use idem::internal::duration::write;
 use idem::internal::erased;
 
-use crate::error::{Error, describe};
-use crate::log::announce;
+use crate::error::Error;
+use crate::log::{announce, start_error};
 use crate::service::assembly::Assembly;
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::context::Context;
@@ -109,7 +109,7 @@ entry! {
             let monitor = service.monitor();
             service.run_with_admin(stop).await.inspect_err(|error| {
                 let service = monitor.health().name;
-                let error = one_line(&describe(error));
+                let error = one_line(&start_error(error));
                 announce!(ERROR, "the service cannot run", service, error);
             })
         })

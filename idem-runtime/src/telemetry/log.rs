@@ -8,7 +8,7 @@ use tracing::field::{Empty, display};
 
 use crate::error::Error;
 use crate::telemetry::ending::{Ending, ErrorFields};
-use crate::util::redact::redact;
+use crate::util::redact::{redact, redact_urls};
 
 static SHOWS_KEYS: AtomicBool = AtomicBool::new(true);
 
@@ -31,7 +31,12 @@ pub fn shows_keys() -> bool {
 
 /// Returns what logs may show of an error's text.
 pub(crate) fn shown_error(error: &str) -> Option<String> {
-    shows_keys().then(|| redact(error).into_owned())
+    shown_error_of(None, error)
+}
+
+/// Like [`shown_error`], for the error of the message with this key.
+pub(crate) fn shown_error_of(key: Option<&str>, error: &str) -> Option<String> {
+    shows_keys().then(|| redact(error, key.as_slice()))
 }
 
 /// The `tracing` span of one delivery, and what its failure event needs.
@@ -83,9 +88,9 @@ pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFi
         advice,
     } = failure;
     let text = error.filter(|_| shows_keys()).map(|error| match error {
-        // This is the only error whose text includes one of the user's.
-        Error::EffectFailed { .. } => redact(&error.to_string()).into_owned(),
-        _ => error.to_string(),
+        // These include an error of the user's, which may be of any length.
+        Error::EffectFailed { .. } | Error::EffectUncertain { .. } => redact(&error.to_string(), key.as_slice()),
+        _ => redact_urls(&error.to_string(), key.as_slice()).into_owned(),
     });
     let error = text.map(display);
     if is_detail {

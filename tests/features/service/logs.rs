@@ -4,6 +4,8 @@
 
 use std::process::Command;
 
+use idem::effects::{Failed, Provider};
+use idem_consume::inbox::{Rejection, Webhook};
 use idem_consume::service::Json;
 use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 
@@ -84,9 +86,25 @@ fn p18_the_log_has_the_field_and_the_position_of_a_decoding_error_but_no_value()
     assert!(!log.contains("sk_live"), "{log}");
 }
 
+const URL_WITH_TOKENS: &str = "https://ann:sk_live@api.test:8443/bot-sk_live/orders?token=sk_live";
+const ID_WITH_URL: &str = "https://shop.test/orders/7";
+
 #[idempotent(key = "id", consumer = "fetches", attempts = 1, retain = "forever")]
 async fn fetch(_: &mut PgConnection, MessageId(id): MessageId) -> anyhow::Result<()> {
-    anyhow::bail!("error sending request for url (https://ann:sk_live@api.test/orders?token=sk_live)")
+    anyhow::bail!("cannot fetch {id}: error sending request for url ({URL_WITH_TOKENS})")
+}
+
+async fn lose_answer() -> Result<(), Failed> {
+    Err(Failed::unknown(format!("no answer from ({URL_WITH_TOKENS})")))
+}
+
+#[idempotent(key = "id", consumer = "payouts", attempts = 1, retain = "forever")]
+async fn pay_out(
+    _: &mut PgConnection,
+    MessageId(id): MessageId,
+    #[effect(via = Provider::once(), call = lose_answer())] _payout: (),
+) -> anyhow::Result<()> {
+    Ok(())
 }
 
 #[tokio::test]
@@ -95,18 +113,33 @@ async fn scenario_a_request_with_a_token_fails_and_is_replayed() {
         tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     }
     let test = Test::new().await;
-    test.send("paid", "1", "");
-    test.settle(test.consumer().on("#", fetch)).await;
+    let routes = || test.consumer().on("fetch", fetch).on("pay", pay_out);
+    test.send("fetch", ID_WITH_URL, "");
+    test.send("pay", "2", "");
+    test.settle(routes()).await;
     test.replay_all().await;
-    test.settle(test.consumer().on("#", fetch)).await;
-    assert_has(&test.letters().await[0], "?token=sk_live");
+    test.settle(routes()).await;
+    let letters = test.letters().await;
+    assert_eq!(
+        letters.iter().filter(|letter| letter.contains(URL_WITH_TOKENS)).count(),
+        2
+    );
+
+    let verify = async |_| Err(Rejection::malformed(format!("no key at ({URL_WITH_TOKENS})")));
+    let webhook = idem_consume::Inbox::new(&test.pool, "hooks").webhook(Webhook::from_fn(verify));
+    let request = axum::http::Request::post("/").body(axum::body::Body::empty()).unwrap();
+    let response = tower::ServiceExt::oneshot(axum::Router::new().route("/", webhook), request).await;
+    assert_eq!(response.unwrap().status(), 400);
 }
 
 #[test]
-fn p18_the_log_has_neither_the_query_nor_the_password_of_a_url_in_an_error() {
+fn p18_the_log_has_only_the_scheme_host_and_port_of_a_url_in_an_error_but_whole_message_ids() {
     for listener in ["", "subscriber"] {
         let log = stderr_of("logs::scenario_a_request_with_a_token_fails_and_is_replayed", listener);
-        assert_has(&log, "(https://…@api.test/orders?…)");
+        for before in ["for url", "no answer from", "no key at"] {
+            assert_has(&log, &format!("{before} (https://…@api.test:8443/…)"));
+        }
+        assert_has(&log, &format!("cannot fetch {ID_WITH_URL}:"));
         assert!(!log.contains("sk_live"), "{log}");
     }
 }

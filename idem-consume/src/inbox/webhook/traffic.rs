@@ -16,7 +16,7 @@ use sqlx::Pool;
 use crate::health::finding::Finding;
 use crate::inbox::webhook::outcome::{Outcome, Refusal};
 use crate::inbox::webhook::senders::Sender;
-use crate::log::{Limiter, announce, shown};
+use crate::log::{Limiter, announce, shown_error};
 
 pub(crate) const KEY: &str = "webhook-key";
 
@@ -144,7 +144,7 @@ impl Traffic {
         let inbox = &self.inbox;
         let route = self.route();
         let reason = refusal.outcome.name();
-        let why = shown(&refusal.why);
+        let why = &*shown_error(&refusal.why, &[]);
         match refusal.outcome {
             Outcome::Malformed => {
                 announce!(

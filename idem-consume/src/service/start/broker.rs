@@ -10,6 +10,7 @@ use crate::consumer::hazards::unordered_queue;
 use crate::consumer::run::Runner;
 use crate::consumer::{doctor, examine};
 use crate::error::{Error, describe};
+use crate::log::start_error;
 use crate::service::id_change::IdChange;
 use crate::service::lifecycle::LoopError;
 use crate::service::router::Router;
@@ -91,7 +92,7 @@ impl<DB: Backend> CheckedLoop<DB> {
         // If the settings cannot be read, fail, unless the user has waived this check.
         let info = match info {
             Err(error) if self.judge.waives("broker") => {
-                self.judge.monitor.add_finding(describe(&error), false);
+                self.judge.monitor.add_finding(start_error(&error), false);
                 return Ok(());
             }
             Err(Error::Broker { action, source }) => {

@@ -11,7 +11,7 @@ use crate::telemetry::{catalog::ATTEMPTS, series::label};
 #[cfg(feature = "tracing")]
 use crate::{
     features::dead_letters::telemetry::shown,
-    telemetry::{ending::ErrorFields, log::shown_error},
+    telemetry::{ending::ErrorFields, log::shown_error_of},
 };
 
 pub(crate) fn charged(message: &MessageRequest<'_>, charge: i64, attempts: u32, limit: u32) {
@@ -39,7 +39,7 @@ pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
         let key = shown(message.name());
         let kind = ErrorFields::from_error(error).kind;
         let error = error.to_string();
-        tracing::error!(target: "idem", consumer, key, kind, error = shown_error(&error), handler = consumer, "failure not recorded");
+        tracing::error!(target: "idem", consumer, key, kind, error = shown_error_of(key, &error), handler = consumer, "failure not recorded");
     }
 }
 

@@ -407,7 +407,7 @@ impl<'a> GiveUp<'a> {
         let logged = FirstLetter { error, ..letter };
         telemetry::given_up(self.message, &logged, reason, attempts, is_detail);
         if is_first {
-            telemetry::new_group(&logged, is_detail);
+            telemetry::new_group(self.message, &logged, is_detail);
             if let Some(hook) = &self.received.0.policy.on_new_group {
                 hook.call(&letter);
             }

@@ -15,7 +15,7 @@ use crate::telemetry::{
 #[cfg(feature = "tracing")]
 use crate::telemetry::{
     ending::ErrorFields,
-    log::{shown_error, shows_keys},
+    log::{shown_error, shown_error_of, shows_keys},
 };
 use crate::verdict::new_group::FirstLetter;
 
@@ -47,7 +47,7 @@ pub(crate) fn given_up(
     #[cfg(feature = "tracing")]
     {
         let key = shown(message.name());
-        let error = shown_error(error);
+        let error = shown_error_of(key, error);
         if is_detail {
             tracing::info!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
         } else {
@@ -56,7 +56,7 @@ pub(crate) fn given_up(
     }
 }
 
-pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
+pub(crate) fn new_group(message: &MessageRequest<'_>, letter: &FirstLetter<'_>, is_detail: bool) {
     let id = letter.id;
     let consumer = letter.consumer;
     let group = letter.group;
@@ -64,10 +64,13 @@ pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
     #[cfg(feature = "metrics")]
     LETTER_GROUPS.series(&[label(consumer)]).counter().increment(1);
     #[cfg(feature = "tracing")]
-    if is_detail {
-        tracing::info!(target: "idem", consumer, letter = id, group, error = shown_error(error), "new group of letters");
-    } else {
-        tracing::warn!(target: "idem", consumer, letter = id, group, error = shown_error(error), "new group of letters");
+    {
+        let error = shown_error_of(Some(message.name()), error);
+        if is_detail {
+            tracing::info!(target: "idem", consumer, letter = id, group, error, "new group of letters");
+        } else {
+            tracing::warn!(target: "idem", consumer, letter = id, group, error, "new group of letters");
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::telemetry::catalog::{PRUNER_CAUGHT_UP, PRUNER_DROPPED, PRUNER_REFUSED
 #[cfg(feature = "tracing")]
 use crate::telemetry::ending::ErrorFields;
 #[cfg(feature = "tracing")]
-use crate::telemetry::log::shows_keys;
+use crate::telemetry::log::{shown_error, shows_keys};
 #[cfg(feature = "metrics")]
 use crate::telemetry::shares::{Combine, PoolGauges};
 
@@ -119,7 +119,7 @@ fn log(pruned: &Pruned) {
     }
     if pruned.refused > 0 {
         // The database's error may quote a key, so log it only if keys may be shown.
-        let refusal = if shows_keys() { pruned.refusal.as_deref() } else { None };
+        let refusal = pruned.refusal.as_deref().and_then(shown_error);
         tracing::warn!(target: "idem", claims = pruned.refused, refusal, "the database refuses to remove claims");
     }
 }
@@ -132,8 +132,9 @@ fn log_failure(error: &PruneError) {
         PruneError::Archive(_) => "archive",
     };
     let transient = error.is_transient();
+    let text = error.to_string();
     let error = if shows_keys() {
-        Some(tracing::field::display(error))
+        Some(tracing::field::display(crate::util::redact::redact_urls(&text, &[])))
     } else {
         None
     };
