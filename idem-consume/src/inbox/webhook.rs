@@ -318,6 +318,14 @@ impl Webhook {
         }
     }
 
+    /// For how long the sender may send an event again, if it is built in.
+    pub(crate) fn retries(&self) -> Option<Duration> {
+        match self.check {
+            Check::Signed(sender, _) => Some(sender.retries()),
+            Check::Custom(_) => None,
+        }
+    }
+
     fn kind(&self) -> &'static str {
         match self.check {
             Check::Signed(Sender::Standard, _) => "standard",

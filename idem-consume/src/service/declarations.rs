@@ -17,6 +17,7 @@ use crate::service::lifecycle::Loops;
 use crate::service::program::check_name;
 use crate::service::router::Router;
 use crate::service::routes::queue;
+use crate::service::sender_retries::SenderRetries;
 use crate::service::start::broker::check_orders;
 use crate::service::start::judge::Judge;
 use crate::service::waivers;
@@ -56,7 +57,8 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Compares the service's handlers with what its database has recorded, as startup would, but starts nothing and writes
     /// nothing. A pipeline can use this to ask production before it deploys. It needs no right but SELECT. A web process's routes are
-    /// judged as a worker's would be. It asks no broker, so it cannot see a broker's settings, such as a delivery limit.
+    /// judged as a worker's would be. It also compares each `retain` with the retries of the webhooks' senders. It asks no broker,
+    /// so it cannot see a broker's settings, such as a delivery limit.
     ///
     /// ```
     /// # async fn example(service: idem::service::Service<sqlx::Sqlite>) -> Result<(), idem::consumer::Error> {
@@ -78,10 +80,13 @@ impl<DB: Backend, S> Service<DB, S> {
     pub fn check_declarations(&self) -> impl Future<Output = Result<Vec<Finding>, Error>> + Send + use<DB, S> {
         let program = waivers::check(&self.settings.waived, &self.settings.monitor)
             .and_then(|()| check_orders(&self.routers, &Judge::new(&self.settings)))
-            .and_then(|()| program(&self.routers, &self.settings));
+            .and_then(|()| program(&self.routers, &self.settings))
+            .map(|program| (SenderRetries::new(&program, &self.settings), program));
         let pool = self.settings.pool.clone();
         async move {
-            let checked = program?.check(&pool).await;
+            let (sender_retries, program) = program?;
+            sender_retries.check().await?;
+            let checked = program.check(&pool).await;
             let started =
                 checked.map_err(|error| explain(error, "the service would fail to start, or cannot be checked"))?;
             Ok(started.findings)

@@ -6,12 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::doctor::Severity;
 use idem::health::Condition;
 use idem::inbox::{Filter, Queue, State};
-use idem::internal::{Pattern, QueueName, duration};
+use idem::internal::QueueName;
 use idem::replicas::Replicas;
-use idem::retention::Retain;
 use sqlx::Pool;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -29,6 +27,7 @@ use crate::service::extract::FromMessage;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stop};
 use crate::service::routes::Routes;
+use crate::service::sender_retries::may_match;
 use crate::service::start::judge::Judge;
 
 const EVERY: Duration = Duration::from_secs(2);
@@ -52,7 +51,7 @@ pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &R
     for name in settings.sender_names.iter().filter(|name| !name.is_empty()) {
         let prefix = format!("{name}:");
         let mut patterns = routes.entries.iter().flat_map(|entry| &entry.patterns);
-        let has_route = patterns.any(|pattern| may_match(pattern, name));
+        let has_route = patterns.any(|pattern| may_match(&pattern.text, name));
         let is_ignored = routes.ignored.iter().any(|pattern| pattern.text.starts_with(&prefix));
         if !has_route && !is_ignored {
             return Err(Error::Settings(format!(
@@ -64,58 +63,6 @@ pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &R
         }
     }
     Ok(())
-}
-
-/// Whether a route may get the messages of the sender with this name.
-fn may_match(pattern: &Pattern, sender: &str) -> bool {
-    let has_prefix = pattern
-        .text
-        .strip_prefix(sender)
-        .is_some_and(|rest| rest.starts_with(':'));
-    has_prefix || pattern.text.starts_with(['*', '#', '>'])
-}
-
-/// Refuses a handler that forgets a message while a built-in sender may still send it again.
-pub(super) fn require_retention<DB: Backend>(
-    settings: &Settings<DB>,
-    all_routes: &[Arc<Routes<DB>>],
-) -> Result<(), Error> {
-    let mut findings = Vec::new();
-    for webhook in Traffic::all(&settings.pool) {
-        let Some(retries) = webhook.retries() else { continue };
-        let of_inbox = all_routes
-            .iter()
-            .filter(|routes| routes.reader.system == INBOX && routes.name == webhook.inbox);
-        for entry in of_inbox.flat_map(|routes| &routes.entries) {
-            // An unnamed sender may send any type.
-            let is_routed = |sender: &String| entry.patterns.iter().any(|pattern| may_match(pattern, sender));
-            if let Some(Retain::For(retain)) = entry.declared.retain
-                && retain <= retries
-                && webhook.sender.as_ref().is_none_or(is_routed)
-            {
-                let what = format!(
-                    "the sender of the webhook `{}` may retry for {}, but `{}` keeps its claims for {}, so a late retry takes \
-                     effect twice",
-                    webhook.label(),
-                    duration::write(retries),
-                    entry.declared.name,
-                    duration::write(retain),
-                );
-                let mut remedy =
-                    "write `redelivery = \"4d\", retain = \"14d\"`, or more if you resend events by hand".to_owned();
-                if webhook.sender.is_some() {
-                    remedy += ". If the handler is not meant for this sender, give its route a pattern that does not begin \
-                               with a wildcard";
-                }
-                findings.push(Finding::new(Severity::Error, "redelivery", what, &remedy));
-            }
-        }
-    }
-    Judge::new(settings).judge(
-        findings
-            .iter()
-            .map(|finding| (finding.check, finding.severity, finding)),
-    )
 }
 
 /// Adds the routes of `Service::webhook` to the router that the service serves.

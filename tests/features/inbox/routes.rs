@@ -70,6 +70,53 @@ async fn p7_a_handler_that_forgets_a_webhook_while_its_sender_retries_is_refused
     running.stop().await;
 }
 
+/// Asserts that both a start and the check before a deploy refuse the service, because of `brief`.
+async fn assert_forgets_too_soon(service: Service<Db, Script>) {
+    let checked = service.check_declarations().await.unwrap_err().to_string();
+    for said in [checked, refusal(service).await] {
+        assert!(said.contains("may retry for 3d, but `brief"), "{said}");
+    }
+}
+
+async fn start_until_reported(world: &World, service: Service<Db, Script>) -> Running {
+    let running = Running::start(service);
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    // The row stays live however long the test takes.
+    let later = sqlx::raw_sql("UPDATE idem_processes SET seen_at = seen_at + 3600000 WHERE state = 'running'");
+    later.execute(&world.pool).await.unwrap();
+    running
+}
+
+#[tokio::test]
+async fn p7_a_web_process_with_a_route_to_a_handler_that_forgets_its_webhooks_too_soon_is_refused() {
+    let world = World::new().await;
+    assert_forgets_too_soon(with_stripe(&world).on("stripe:invoice.paid", brief).consume_elsewhere()).await;
+    let sound = with_stripe(&world).on("stripe:invoice.paid", book).on("job", brief);
+    start_until_reported(&world, sound.consume_elsewhere())
+        .await
+        .stop()
+        .await;
+}
+
+#[tokio::test]
+async fn p7_of_a_web_process_without_routes_and_a_worker_that_forgets_its_webhooks_too_soon_the_later_is_refused() {
+    let world = World::new().await;
+    let workers_pool = world.fixture.pool(5).await;
+    let worker = |route| world.short_form_on(&workers_pool).on(route, brief);
+    let web = || with_stripe(&world).consume_elsewhere();
+
+    let running_worker = start_until_reported(&world, worker("stripe:invoice.paid")).await;
+    assert_forgets_too_soon(web()).await;
+    running_worker.stop().await;
+
+    let running_web = start_until_reported(&world, web()).await;
+    assert_forgets_too_soon(worker("stripe:invoice.paid")).await;
+    for sound in [worker("stripe:invoice.paid").waive("redelivery"), worker("job")] {
+        start_until_reported(&world, sound).await.stop().await;
+    }
+    running_web.stop().await;
+}
+
 #[tokio::test]
 async fn p21_a_route_without_its_senders_name_is_warned_of_until_the_exact_type_is_ignored() {
     for (route, is_exact, is_warned) in [

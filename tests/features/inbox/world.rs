@@ -218,7 +218,12 @@ impl World {
 
     /// A service in the short form without routes. Its own inbox is `billing`, and it also reads the broker, if any.
     pub(super) fn short_form(&self) -> Service<Db, Script> {
-        let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
+        self.short_form_on(&self.pool)
+    }
+
+    /// A service on a pool of its own knows of the others' webhooks only through the database.
+    pub(super) fn short_form_on(&self, pool: &Pool<Db>) -> Service<Db, Script> {
+        let service = Service::new(pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let mut service = service.state(self.script.clone()).inbox("billing").pruner(None);
         if let Some(broker) = &self.broker {
             service = service.broker_with(Consumer::new("orders", broker.clone(), Id::Producer).order(Order::EventKey));

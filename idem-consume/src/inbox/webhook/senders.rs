@@ -38,12 +38,13 @@ struct SignatureHeaders<'a> {
 }
 
 impl Sender {
-    /// For how long after an event the sender may send it again.
+    /// For how long after an event the sender may send it again. A longer time needs a higher `MAX_RETRIES` in the service.
     pub(super) fn retries(self) -> Duration {
         match self {
             // The schedule that the standard recommends ends after 75 hours and 35 minutes.
             Self::Standard => Duration::from_hours(76),
-            // GitHub only redelivers on request, as scripts do after an outage.
+            // GitHub only redelivers on request, as scripts do after an outage. Its Enterprise Server allows that for seven days,
+            // but cannot be told from github.com here.
             Self::Stripe | Self::GitHub => Duration::from_hours(72),
         }
     }

@@ -66,11 +66,6 @@ impl Traffic {
             .is_some_and(|sender| sender.require_signature(headers).is_ok())
     }
 
-    /// For how long the sender may send an event again, if it is built in.
-    pub(crate) fn retries(&self) -> Option<Duration> {
-        self.built_in.map(Sender::retries)
-    }
-
     /// Creates a route's counters, and registers them with the pool. A service on that pool finds them there, whichever
     /// router serves the route.
     pub(super) fn register<DB: Backend>(
@@ -236,6 +231,7 @@ impl Traffic {
         report.inbox.clone_from(&self.inbox);
         report.sender = self.sender.clone().unwrap_or_default();
         report.livemode = self.livemode;
+        report.retry_seconds = self.built_in.map(|sender| sender.retries().as_secs());
         for (outcome, tally) in &self.state.lock().tallies {
             let mut requests = Requests::default();
             outcome.name().clone_into(&mut requests.outcome);

@@ -94,7 +94,8 @@ impl Replicas {
     }
 
     /// Returns `None` if the tables are missing, or this user may not read them.
-    pub(crate) async fn read_if_possible<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {
+    #[doc(hidden)]
+    pub async fn read_if_possible<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {
         match Self::read_if_present(pool).await {
             Err(Error::Database { source, .. }) if codes::is_denied(&source) => Ok(None),
             result => result,
