@@ -203,7 +203,9 @@ fn route_warnings(replicas: &Replicas) -> Vec<Concern> {
     let certain = shared_sources.iter().filter(|shared| shared.is_certain);
     let reported = replicas.live().flat_map(|process| &process.report.route_warnings);
     let unrouted_senders = replicas.unrouted_senders();
+    let shared_names = replicas.shared_names();
     let warnings = reported
+        .chain(&shared_names)
         .chain(certain.map(|shared| &shared.warning))
         .chain(unrouted_senders.iter().filter_map(|sender| sender.warning.as_ref()));
     let distinct: BTreeMap<&str, &str> = warnings.map(|warning| (&*warning.what, &*warning.remedy)).collect();

@@ -320,10 +320,16 @@ impl Monitor {
         }
     }
 
-    /// Removes a warning whose cause has ended.
-    pub(super) fn withdraw(&self, finding: &Finding) {
-        let text = finding.to_string();
-        self.0.lock().findings.retain(|shown| *shown != text);
+    /// Shows these warnings in place of those that are `shown`, whose causes may have ended. Only new ones are logged.
+    pub(super) fn replace_warnings(&self, shown: &mut Vec<Finding>, findings: Vec<Finding>) {
+        for ended in shown.iter().filter(|finding| !findings.contains(finding)) {
+            let text = ended.to_string();
+            self.0.lock().findings.retain(|shown| *shown != text);
+        }
+        for finding in &findings {
+            self.warn(finding);
+        }
+        *shown = findings;
     }
 
     /// Adds a part, and returns the handle through which its supervisor reports.

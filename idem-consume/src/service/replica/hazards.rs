@@ -18,6 +18,14 @@ pub(super) fn without_tables() -> Finding {
     )
 }
 
+/// Warns of each live worker that looks like another program under this one's name. No waiver silences this.
+pub(super) fn shared_names(knowledge: &Knowledge) -> Vec<Finding> {
+    let warnings = knowledge.shared_names().into_iter();
+    warnings
+        .map(|warning| Finding::warning(CHECK, warning.what, &warning.remedy))
+        .collect()
+}
+
 /// Warns if a replica uses the inbox and this process does not, or if another consumer with this name reads a different
 /// queue.
 pub(super) fn check_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> Vec<Finding> {

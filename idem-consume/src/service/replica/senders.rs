@@ -29,7 +29,7 @@ impl<DB: Backend> Reporter<DB> {
         loop {
             let has_mismatch = match self.read_mismatches().await {
                 Some(mismatches) => {
-                    shown = self.replace_findings(&shown, &mismatches);
+                    self.monitor.replace_warnings(&mut shown, findings(&mismatches));
                     !mismatches.is_empty()
                 }
                 None => self.member.has_tables(),
@@ -84,18 +84,11 @@ impl<DB: Backend> Reporter<DB> {
         mismatches.retain(|mismatch| mismatch.service == own.service);
         Some(mismatches)
     }
+}
 
-    /// Shows the mismatches' warnings in the health, in place of those that it has `shown`. Returns the new ones.
-    fn replace_findings(&self, shown: &[Finding], mismatches: &[UnroutedSender]) -> Vec<Finding> {
-        let warnings = mismatches.iter().filter_map(|mismatch| mismatch.warning.as_ref());
-        let findings = warnings.map(|warning| Finding::warning(UNROUTED_SENDER, &warning.what, &warning.remedy));
-        let findings: Vec<Finding> = findings.collect();
-        for ended in shown.iter().filter(|finding| !findings.contains(finding)) {
-            self.monitor.withdraw(ended);
-        }
-        for finding in &findings {
-            self.monitor.warn(finding);
-        }
-        findings
-    }
+fn findings(mismatches: &[UnroutedSender]) -> Vec<Finding> {
+    let warnings = mismatches.iter().filter_map(|mismatch| mismatch.warning.as_ref());
+    warnings
+        .map(|warning| Finding::warning(UNROUTED_SENDER, &warning.what, &warning.remedy))
+        .collect()
 }

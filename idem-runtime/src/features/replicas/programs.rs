@@ -37,7 +37,7 @@ impl Process {
     }
 
     /// Whether others have taken its place on all of its sources. A service has only one kind of web process.
-    pub(super) fn is_replaced(&self, all: &[Self]) -> bool {
+    pub(crate) fn is_replaced(&self, all: &[Self]) -> bool {
         if self.is_web() {
             let is_web = |other: &&Self| other.is_web() && other.service == self.service;
             return all.iter().filter(is_web).any(|other| other.follows(self));
@@ -75,7 +75,7 @@ impl Process {
     }
 
     /// Returns its own consumer of the source that another process's consumer reads.
-    fn on_source_of(&self, theirs: &Consumer) -> Option<&Consumer> {
+    pub(super) fn on_source_of(&self, theirs: &Consumer) -> Option<&Consumer> {
         let mut consumers = self.consumers.iter();
         consumers.find(|own| own.name == theirs.name && own.queue == theirs.queue)
     }
