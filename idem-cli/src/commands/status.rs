@@ -4,6 +4,7 @@ mod attention;
 mod declarations;
 pub(super) mod handler;
 mod letters;
+mod programs;
 mod replicas;
 mod schedules;
 

@@ -4,6 +4,7 @@ mod declarations;
 mod handlers;
 mod ignored;
 pub(crate) mod pause;
+mod programs;
 mod replicas;
 pub(super) mod schedules;
 mod webhooks;
@@ -100,7 +101,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
                     (doctor(report.as_deref()))
                 }
                 div {
-                    @if let Some(statuses) = statuses { (replicas::processes(visit, statuses)) (schedules::card(&statuses.schedules())) }
+                    @if let Some(statuses) = statuses { (replicas::processes(visit, statuses)) (programs::card(statuses)) (schedules::card(&statuses.schedules())) }
                     @if !loops.is_empty() {
                         section.card id="loops" {
                             div.head { h2 { "Loops" } span.faint { "in this process" } }

@@ -250,3 +250,79 @@ async fn p20_the_alert_about_a_stuck_handler_leads_to_its_page_and_command_which
     );
     has(&idem(&["status", "--handler", "handler-3"]), &["has been stuck"]);
 }
+
+/// Reports a worker of this program, whose handler `mail` has this pattern.
+async fn report_worker(pool: &PgPool, program: &str, pattern: &str, presence: Presence) {
+    let mut consumer = Consumer::default();
+    consumer.name = "orders".into();
+    for (name, pattern) in [("book", "paid"), ("mail", pattern)] {
+        let mut handler = Handler::default();
+        handler.consumer = name.into();
+        handler.patterns = vec![pattern.into()];
+        consumer.handlers.push(handler);
+    }
+    let mut report = Report::default();
+    report.program = Some(program.into());
+    let member = Member::new(pool, "shop", vec![consumer]);
+    member.report(presence, &report).await.unwrap();
+
+    // A running one stays live however long the test takes.
+    let later =
+        sqlx::query("UPDATE idem_processes SET seen_at = seen_at + 3600000 WHERE id = $1 AND state = 'running'");
+    later.bind(member.id()).execute(pool).await.unwrap();
+}
+
+#[tokio::test]
+async fn p20_the_overview_and_status_show_each_programs_sets_of_routes_and_the_absent_programs() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    report_worker(&pool, "app", "mail.*", Presence::Stopped).await;
+    sqlx::query("UPDATE idem_processes SET seen_at = seen_at - 3600000")
+        .execute(&pool)
+        .await
+        .unwrap();
+    report_worker(&pool, "app", "mail.urgent", Presence::Running).await;
+    report_worker(&pool, "nightly", "<b>digest", Presence::Stopped).await;
+    report_worker(&pool, "steady", "mail.steady", Presence::Running).await;
+
+    let status = |options: &[&str]| {
+        let output = command(&[&["status", "--url", &fixture.url], options].concat()).output();
+        Answer::from(output.unwrap()).done()
+    };
+    let text = status(&[]);
+    has(
+        &text,
+        &[
+            "mail.* -> mail, paid -> book",
+            "mail.urgent -> mail",
+            "replaced",
+            "nightly",
+            "away",
+        ],
+    );
+    assert!(!text.contains("mail.steady"), "{text}");
+
+    let page = Site::of(Console::new(&pool)).await.wait_for("/", "Processes").await;
+    page.has(200, &["mail.*", "mail.urgent", "replaced", "&lt;b&gt;digest", "away"]);
+    assert!(!page.body.contains("mail.steady"));
+
+    let json: serde_json::Value = serde_json::from_str(&status(&["--json"])).unwrap();
+    let programs = json["programs"].as_array().unwrap();
+    let mut states = Vec::new();
+    for program in programs {
+        for set in program["route_sets"].as_array().unwrap() {
+            states.push(format!(
+                "{} {} {}",
+                program["program"], set["routes"][0]["pattern"], set["state"]
+            ));
+        }
+    }
+    let expected = [
+        r#""app" "mail.urgent" "running""#,
+        r#""app" "mail.*" "replaced""#,
+        r#""nightly" "<b>digest" "away""#,
+        r#""steady" "mail.steady" "running""#,
+    ];
+    assert_eq!(states, expected);
+}

@@ -8,7 +8,7 @@ use idem::replicas::{IgnoredType, Note, Pause, Process, Replicas, Summary};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use crate::commands::status::schedules;
+use crate::commands::status::{programs, schedules};
 use crate::database::Database;
 use crate::text::{self, Align};
 
@@ -77,6 +77,7 @@ impl ReplicaSection {
             let more = text::count(left_out as u64, "more silent process", "more silent processes");
             writeln!(out, "and {more}, which --json shows")?;
         }
+        programs::write(out, &self.replicas.programs())?;
         schedules::write(out, &self.replicas.schedules())?;
         self.write_ignored(out)
     }
@@ -174,6 +175,10 @@ impl Serialize for ReplicaSection {
             (
                 "processes",
                 self.replicas.processes.iter().map(process).collect::<Vec<_>>(),
+            ),
+            (
+                "programs",
+                self.replicas.programs().iter().map(programs::to_json).collect(),
             ),
             ("consumers", self.consumers.iter().map(consumer).collect()),
             ("pauses", self.replicas.pauses.iter().map(pause).collect()),
