@@ -15,7 +15,8 @@
 //! | Change `key`, `version` or `time`, the value of `fingerprint`, or the `Consumer`'s `Id` or envelope | Refused. |
 //! | Change or remove `business_key` or `gapless`, or remove `from_plain` | Refused. |
 //! | Change an effect's name, provider or `no_ledger` | Refused. To rename only the parameter, set `name` to the old name. |
-//! | Rename a handler's `consumer`, or replace the handler with another | Refused. The steps for a rename are below. |
+//! | Give a handler its first effect | Refused, because the body may have made that call under another idempotency key. If it has, let the handler's retries finish and stop the old release before you accept the change, and do the same before a rollback. |
+//! | Rename a handler's `consumer`, or replace the handler with another | Refused. The steps for a rename are below. The error names any other program that still has the old handler. |
 //! | Add or remove a handler, and edit another of the same type in the same deploy | Refused, because it may be [a split or a merge](https://docs.rs/idem-sqlx/latest/idem/guide/deploying/index.html#splitting-or-merging-handlers). |
 //! | Replace one of a handler's routes with another | Refused in a rolling deploy, unless both types share a key. |
 //! | Let a route get its messages from a further source | It starts, with a warning. |
@@ -104,6 +105,7 @@ mod facts;
 pub(crate) mod hazard;
 mod history;
 pub(crate) mod lost_routes;
+mod other_programs;
 mod owner_check;
 mod plan;
 mod prefixes;

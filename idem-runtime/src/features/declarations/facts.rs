@@ -89,6 +89,16 @@ pub(super) struct Fleet {
 pub(super) struct Worker {
     pub(super) role: Role,
     pub(super) is_running: bool,
+    /// The routes for which the other workers store messages. A worker that has been replaced has none.
+    pub(super) owed_routes: Vec<OwedRoute>,
+}
+
+/// One pattern of one of a worker's handlers.
+#[derive(Debug, Clone)]
+pub(super) struct OwedRoute {
+    pub(super) address: Address,
+    pub(super) consumer: String,
+    pub(super) pattern: String,
 }
 
 /// One `Consumer` of one process.
@@ -410,10 +420,16 @@ impl Fleet {
             }
 
             let mut routed = BTreeSet::new();
+            let mut owed_routes = Vec::new();
             for consumer in &process.consumers {
                 let address = convert(process.address(consumer));
                 for handler in &consumer.handlers {
                     routed.insert((handler.consumer.clone(), address.clone()));
+                    owed_routes.extend(handler.patterns.iter().map(|pattern| OwedRoute {
+                        address: address.clone(),
+                        consumer: handler.consumer.clone(),
+                        pattern: pattern.clone(),
+                    }));
                 }
                 fleet.readers.push(Reader {
                     address,
@@ -422,6 +438,10 @@ impl Fleet {
                     uptime: process.uptime,
                     silence: process.silence,
                 });
+            }
+
+            if process.is_replaced(&replicas.processes) {
+                owed_routes.clear();
             }
 
             // If a process started without recording its declarations, only its report tells which handlers it runs.
@@ -440,6 +460,7 @@ impl Fleet {
                     unrouted: process.report.unrouted.clone(),
                 },
                 is_running: process.presence.is_live(),
+                owed_routes,
             });
         }
         fleet.paused = replicas

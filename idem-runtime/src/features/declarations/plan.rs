@@ -9,17 +9,17 @@ use crate::features::declarations::declaration::Address;
 use crate::features::declarations::facts::Facts;
 use crate::features::declarations::hazard::{Hazard, HazardKind, Stake};
 use crate::features::declarations::history::{self, Fate};
-use crate::features::declarations::lost_routes;
 use crate::features::declarations::prefixes::NewPrefix;
 use crate::features::declarations::program::{NewDeclaration, Program};
 use crate::features::declarations::record::{EntryStatus, THE_PROGRAM};
 use crate::features::declarations::refusal::{Refusal, how_to_accept};
 use crate::features::declarations::rules::roles::{self, Clash};
 use crate::features::declarations::rules::{
-    addresses, arrivals, ids, inboxes, keys, owners, routes, transfers, windows,
+    addresses, arrivals, first_effects, ids, inboxes, keys, owners, routes, transfers, windows,
 };
 use crate::features::declarations::table::Snapshot;
 use crate::features::declarations::web_senders::{self, Rename};
+use crate::features::declarations::{lost_routes, other_programs};
 use crate::message::tombstone::time_of;
 use crate::registry::calls;
 use crate::util::finding::{Finding, Report, Severity};
@@ -101,6 +101,7 @@ pub(super) fn plan(
     let clashes = roles::clashes(program, &facts.fleet, &mut next);
     let comparison = Comparison::new(program, &declared, &next, facts);
     let mut hazards = keys::hazards(&comparison);
+    hazards.extend(first_effects::hazards(&comparison));
     hazards.extend(ids::hazards(&comparison));
     hazards.extend(arrivals::hazards(&comparison, &mut decisions.findings));
     hazards.extend(transfers::hazards(&comparison));
@@ -266,11 +267,15 @@ impl Decisions {
                 .extend([consumer, hazard.old.consumer].map(str::to_owned));
         } else {
             // Refuse the start. If only a running process is at risk, the refusal ends when that process does. Several
-            // hazards can belong to one change, which is reported once.
+            // hazards can belong to one change, which is reported once, unless each of them concerns other programs.
             self.has_lasting_refusal |= stake != Stake::Running;
-            if !self.refused.contains_key(&hazard.change) {
-                self.refused.insert(hazard.change.clone(), hazard.description());
-                self.findings.push(error(hazard, stake, comparison.now));
+            let advice = other_programs::advice(comparison, hazard.old);
+            let is_advised = |advice: &String| self.findings.iter().any(|found| found.remedy.ends_with(advice));
+            if !self.refused.contains_key(&hazard.change) || advice.as_ref().is_some_and(|advice| !is_advised(advice)) {
+                self.refused
+                    .entry(hazard.change.clone())
+                    .or_insert(hazard.description());
+                self.findings.push(error(hazard, stake, advice, comparison.now));
             }
         }
     }
@@ -350,7 +355,7 @@ impl Decisions {
     }
 }
 
-fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {
+fn error(hazard: &Hazard<'_>, stake: Stake, other_programs: Option<String>, now: i64) -> Finding {
     let check = match hazard.kind {
         HazardKind::ReplacesEnvelopeId => "id-change",
         HazardKind::Replaces | HazardKind::Renames | HazardKind::Reroutes { .. } | HazardKind::Joins => "declaration",
@@ -367,7 +372,11 @@ fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {
         duration::approximate(Duration::from_secs(seconds.max(1))),
         old.origin()
     );
-    Finding::error(check, what, hazard.remedy)
+    let remedy = match other_programs {
+        Some(advice) => format!("{}\n  other programs: {advice}", hazard.remedy),
+        None => hazard.remedy.to_owned(),
+    };
+    Finding::error(check, what, remedy)
 }
 
 /// Warns about handlers that come back after an accepted change replaced them. The rules do not report this, because

@@ -3,6 +3,7 @@
 
 pub(super) mod addresses;
 pub(super) mod arrivals;
+pub(super) mod first_effects;
 pub(super) mod ids;
 pub(super) mod inboxes;
 pub(super) mod keys;

@@ -2,8 +2,8 @@
 //! start.
 //!
 //! 1. `table.rs` reads the records, and `facts.rs` looks up what each consumer has to lose.
-//! 2. Each file of `rules/` finds one kind of *hazard*: keys, ids, arrivals, transfers, routes, addresses. Four more
-//!    decide about owners, roles, inboxes and windows.
+//! 2. Each file of `rules/` finds one kind of *hazard*: keys, first effects, ids, arrivals, transfers, routes, addresses.
+//!    Four more decide about owners, roles, inboxes and windows.
 //! 3. `plan.rs` decides about each hazard. It passes if nothing is at stake, if its name is accepted, or if it returns
 //!    to an earlier declaration. Otherwise the start is refused. Steps 2 and 3 do no I/O.
 //! 4. This module writes the result, unless another start has written since step 1. Then it begins again.

@@ -35,6 +35,8 @@ fn unsafe_changes() -> Vec<(Sketch, Sketch, &'static str)> {
             with("fingerprint", "Json.b"),
             "`fingerprint`",
         ),
+        (book(), charging(), "its first effect"),
+        (book(), book().effect_without_ledger("charge"), "also before a rollback"),
         (charging(), book().effect("charge", "ADYEN"), "another provider"),
         (
             book().effect("charge", "stripe::API"),
@@ -89,7 +91,6 @@ async fn p21_each_harmless_change_starts_without_warnings_and_can_be_rolled_back
         book().with("business_key", "Json.order"),
         book().with("fingerprint", "Json.cents"),
         book().with("time", "Json.at").with("from_plain", ""),
-        book().effect("charge", "STRIPE"),
         book().on("paid refunded"),
         book().from("purchases"),
         book().envelope(),
@@ -237,4 +238,29 @@ async fn p21_renaming_a_tenant_is_refused_if_an_external_call_is_marked_no_ledge
     };
     store.start(&for_tenant("acme")).await;
     store.refusal(&for_tenant("acme-eu")).await;
+}
+
+#[tokio::test]
+async fn p21_a_first_effect_needs_its_own_acceptance_beside_that_of_a_new_key() {
+    let store = Store::new().await;
+    store.begin_with(&[book()]).await;
+    let both = service(&[book().with("key", "Json.id").effect("charge", "STRIPE")]);
+    let refusal = store.refusal(&both).await;
+    assert_has(&refusal.to_string(), &["another `key`", "its first effect"]);
+    assert_eq!(refusal.changes.len(), 2);
+}
+
+/// An earlier release has let the effect start beside the old version, whose declaration is therefore still current.
+#[tokio::test]
+async fn p17_a_handler_that_already_runs_with_its_first_effect_restarts_and_gains_a_second_one() {
+    let store = Store::new().await;
+    let charging = || book().effect("charge", "STRIPE");
+    let as_in_0_2_0 = "UPDATE idem_declarations SET record = replace(record, '\"replaced\"', '\"current\"')";
+    for next in [charging().on("paid sent"), charging().effect("mail", "RESEND")] {
+        store.begin_with(&[book()]).await;
+        store.start_accepting(&service(&[charging()])).await;
+        store.execute(as_in_0_2_0).await;
+        store.execute("DELETE FROM idem_changes").await;
+        assert_eq!(store.start(&service(&[next])).await, "");
+    }
 }

@@ -178,8 +178,8 @@ fn difference_of_keys(old: &Keys, new: &Keys) -> Option<&'static str> {
     }
 }
 
-/// Describes the first change of the effects after which an unfinished message would call its provider again. Adding or
-/// removing an effect is harmless, but doing both at once is treated as a rename.
+/// Describes the first change of the effects after which an unfinished message would call its provider again. Adding a
+/// further effect or removing one is harmless, but doing both at once is treated as a rename.
 fn difference_of_effects(old: &Declaration, new: &Declaration) -> Option<String> {
     let added = new.effects.iter().find(|effect| old.effect(&effect.name).is_none());
     for effect in &old.effects {

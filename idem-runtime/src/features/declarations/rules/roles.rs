@@ -42,6 +42,7 @@ pub(crate) fn clashes(program: &Program, fleet: &Fleet, stored: &mut Snapshot) -
     workers.extend(starts.iter().map(|start| Worker {
         role: start.role.clone(),
         is_running: true,
+        owed_routes: Vec::new(),
     }));
     starts.extend(program.process.map(|process| Start {
         process,
