@@ -50,7 +50,8 @@
 //! A standard queue cannot become a FIFO queue. These steps lose no message:
 //!
 //! 1. Create the FIFO queue, with a redrive policy that leads to a FIFO queue of its own.
-//! 2. Stop all producers, and start them with the new queue. They have to set a `MessageGroupId`, as idem's publisher does.
+//! 2. Stop all producers, and start them with the new queue. They have to set a `MessageGroupId` and a
+//!    `MessageDeduplicationId`, as idem's publisher does.
 //! 3. Wait until the old queue has no message left, whether visible, delayed or in flight.
 //! 4. Stop the old workers, and then start the new ones with the same name for the `Consumer`. If messages wait in the inbox, startup
 //!    refuses the new queue. Accept that change: under the same name, they are delivered first.

@@ -32,6 +32,8 @@ pub struct RedeliveryInfo {
     pub(crate) to_limit_age: Option<&'static str>,
     /// After how many redeliveries the broker gives up by itself.
     pub(crate) delivery_limit: Option<u32>,
+    /// Whether the broker is known to redeliver so often that a process may give its messages back during an outage.
+    pub(crate) allows_handovers: bool,
     /// Other ways in which the broker drops messages.
     pub(crate) losses: Vec<Finding>,
     /// Findings that apply only if the consumer has an order.
@@ -51,6 +53,12 @@ impl RedeliveryInfo {
             ..Self::default()
         }
     }
+}
+
+/// Whether a broker with this delivery limit, in its own terms, can spare the deliveries that handovers cost.
+#[cfg(any(feature = "nats", feature = "rabbitmq", feature = "sqs"))]
+pub(crate) fn allows_handovers(limit: Option<u32>) -> bool {
+    limit.is_none_or(|limit| limit >= 1000)
 }
 
 /// Compares the broker's settings with each handler in `own`, and returns the findings, the worst first.

@@ -111,11 +111,16 @@ pub(crate) fn unordered_queue(consumer: &str, id: &Id, order: &Order, broker: &d
          within one process. Replicas, deploys and reconnections can reorder its messages",
         broker.capabilities().queue
     );
-    let remedy = format!(
-        "{alternative}. If the order does not matter, use `Consumer::new({consumer:?}, queue, Id::{id:?}).order(Order::Any)`, with \
-         `broker_with` in place of `broker`"
-    );
+    let remedy = format!("{alternative}. {}", without_order(consumer, id));
     Some(Finding::warning("order", what, &remedy))
+}
+
+/// Says how to turn a consumer's order off, and keep its name.
+pub(crate) fn without_order(consumer: &str, id: &Id) -> String {
+    format!(
+        "If the order does not matter, use `Consumer::new({consumer:?}, queue, Id::{id:?}).order(Order::Any)`, with `broker_with` in \
+         place of `broker`"
+    )
 }
 
 /// Returns a warning if this message shows that `id` reads an ambiguous value. This parses the payload several times,

@@ -5,7 +5,9 @@ mod blame;
 mod contract;
 pub(crate) mod example;
 mod full_queue;
+mod handovers;
 mod order;
+mod order_refusals;
 mod soak;
 mod traps;
 

@@ -12,7 +12,10 @@ use crate::error::Error;
 use crate::health::finding::Finding;
 
 pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error> {
-    on_a_thread(settings, describe).await
+    let mut info = on_a_thread(settings, describe).await?;
+    // Kafka counts no deliveries.
+    info.allows_handovers = true;
+    Ok(info)
 }
 
 async fn describe(admin: &Admin) -> Result<RedeliveryInfo, Error> {

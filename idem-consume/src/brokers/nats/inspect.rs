@@ -8,7 +8,7 @@ use idem::internal::duration::write;
 
 use super::gaps::{self, Gap};
 use super::topology::{Topology, max_deliver};
-use crate::consumer::doctor::RedeliveryInfo;
+use crate::consumer::doctor::{RedeliveryInfo, allows_handovers};
 use crate::error::Error;
 use crate::health::finding::Finding;
 
@@ -64,6 +64,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         ),
         // `MaxDeliver` includes the first delivery, and this field counts only redeliveries.
         delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
+        allows_handovers: allows_handovers(max_deliver(&consumer)),
         losses,
         with_order: Vec::from_iter(too_few_deliveries(&consumer)),
         ..RedeliveryInfo::default()
@@ -82,8 +83,7 @@ fn too_few_deliveries(consumer: &consumer::Config) -> Option<Finding> {
     );
     let remedy = format!(
         "remove the limit with `nats consumer edit --max-deliver=-1`, and remove any call of `max_deliver`; or raise both to at least \
-         {DELIVERIES_FOR_ORDER}. If the order does not matter, call `.order(Order::Any)` on the `Consumer`. In place of \
-         `broker`, use `broker_with` and a `Consumer` that is named `NAMESPACE-nats`"
+         {DELIVERIES_FOR_ORDER}"
     );
     Some(Finding::new(Severity::Error, "order", what, &remedy))
 }

@@ -7,8 +7,10 @@ use idem::doctor::Severity;
 use idem::internal::duration::write;
 use lapin::Connection;
 
+use super::arguments::Arguments;
+use super::successor;
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing};
-use crate::consumer::doctor::RedeliveryInfo;
+use crate::consumer::doctor::{RedeliveryInfo, allows_handovers};
 use crate::error::{Error, describe};
 use crate::health::finding::Finding;
 
@@ -57,27 +59,86 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
         ),
         to_limit_age: Some("give the queue a TTL, and pass the same value to `Queue::ttl`"),
         delivery_limit: Some(topology.delivery_limit()),
+        allows_handovers: allows_handovers(Some(topology.delivery_limit())),
         ..RedeliveryInfo::default()
     }
 }
 
-/// Describes a queue whose arguments are unknown, because the broker refused the stated ones with `error`.
+/// Describes a queue of the user's own, for which the broker has refused our declaration with `error`.
+///
+/// Its arguments only count for an order. A policy may give it a TTL that we cannot see, so its redelivery window stays unknown.
 async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error) -> Result<RedeliveryInfo, Error> {
     topology.refuse_stream(connection).await?;
     let what = format!("the broker does not confirm the queue's arguments: {}", describe(error));
     let remedy = "describe the queue with `ttl`, `delivery_limit` and `single_active_consumer`; or check by hand that \
         its TTL and delivery limit suit the handler";
     let mut info = RedeliveryInfo::unknown(what, remedy);
-    if topology.stated_limit.is_none_or(|limit| limit <= BROKERS_LIMIT) && !topology.is_classic(connection).await? {
-        let what = format!(
-            "by default, a quorum queue of RabbitMQ 4 drops a message after {BROKERS_LIMIT} redeliveries. Each \
-             restart, pause and consumer timeout during an outage counts as one. Because the messages are ordered, \
-             idem cannot avoid that by publishing the message again"
-        );
-        let remedy = "raise the queue's `delivery-limit` with a policy, and pass the same value to `delivery_limit(…)`. \
-            A classic queue has no such limit, but cannot be recognized if it has other arguments. For one, call \
-            `delivery_limit(10_000)`";
-        info.with_order.push(Finding::loss(Severity::Error, what, remedy));
+
+    let arguments = Arguments::find(topology, connection).await;
+    let limit = delivery_limit(topology, arguments.as_ref());
+    if topology.is_single
+        && arguments
+            .as_ref()
+            .is_some_and(|found| !found.has_single_active_consumer())
+    {
+        info.with_order.push(without_single_active_consumer(topology));
+        return Ok(info);
     }
+    if limit.is_some_and(|limit| limit <= BROKERS_LIMIT) {
+        info.with_order.push(with_low_limit(topology, arguments.as_ref()));
+    }
+    info.allows_handovers = allows_handovers(limit);
     Ok(info)
+}
+
+/// Returns the delivery limit that is in force, or `None` for a classic queue. RabbitMQ takes the lower of the argument and the policy,
+/// for which the stated limit stands.
+fn delivery_limit(topology: &Topology, arguments: Option<&Arguments>) -> Option<u32> {
+    if arguments.is_some_and(Arguments::is_classic) {
+        return None;
+    }
+    let known = [arguments.and_then(Arguments::delivery_limit), topology.stated_limit];
+    Some(known.into_iter().flatten().min().unwrap_or(BROKERS_LIMIT))
+}
+
+fn without_single_active_consumer(topology: &Topology) -> Finding {
+    let what = format!(
+        "the program calls `single_active_consumer()`, but the queue `{}` has no single active consumer. RabbitMQ deals its \
+         messages out to all replicas, so they lose their order",
+        topology.name
+    );
+    Finding::new(Severity::Error, "order", what, &successor::advice(topology))
+}
+
+fn with_low_limit(topology: &Topology, arguments: Option<&Arguments>) -> Finding {
+    const WHY: &str = "Each restart, pause and consumer timeout during an outage counts as one. Because the messages are \
+        ordered, idem cannot avoid that by publishing the message again";
+
+    let argument = arguments.and_then(Arguments::delivery_limit);
+    if let Some(limit) = argument.filter(|limit| *limit <= BROKERS_LIMIT) {
+        let what = format!(
+            "the queue `{}` has the argument `x-delivery-limit = {limit}`, which no policy can raise, so it drops a message after \
+             {limit} redeliveries. {WHY}",
+            topology.name
+        );
+        return Finding::loss(Severity::Error, what, &successor::advice(topology));
+    }
+
+    let what = match topology.stated_limit {
+        Some(limit) => {
+            format!("according to `delivery_limit`, the queue drops a message after {limit} redeliveries. {WHY}")
+        }
+        None => format!(
+            "by default, a quorum queue of RabbitMQ 4 drops a message after {BROKERS_LIMIT} redeliveries. {WHY}"
+        ),
+    };
+    let mut remedy =
+        "raise the queue's `delivery-limit` to 10,000 with a policy, and then call `.delivery_limit(10_000)`"
+            .to_owned();
+    if arguments.is_none() {
+        remedy += ". idem could not read the queue's arguments, which needs the permission `configure`, so check them with \
+            `rabbitmqctl list_queues name type arguments`. A policy cannot raise a low `x-delivery-limit`, and a classic queue needs \
+            no policy";
+    }
+    Finding::loss(Severity::Error, what, &remedy)
 }

@@ -11,7 +11,7 @@ use lapin::{Channel, Connection, ErrorKind, Queue};
 use crate::error::Error;
 
 /// The delivery limit of a queue for which none is stated.
-const DELIVERY_LIMIT: u32 = 10_000;
+pub(super) const DELIVERY_LIMIT: u32 = 10_000;
 
 /// The waiting queues, each with its longest delay. Messages only expire at the head of a queue, so short delays must
 /// not wait behind long ones.
@@ -86,19 +86,6 @@ impl Topology {
     pub(super) async fn declare_main(&self, connection: &Connection) -> Result<(), Error> {
         let mut arguments = leading_to(&self.dead()?);
         arguments.insert("x-delivery-limit".into(), i64::from(self.delivery_limit()).into());
-        declare(connection, self.queue("")?, self.with_stated(arguments)).await
-    }
-
-    /// Whether the broker confirms that the existing queue is a classic queue, which has no delivery limit.
-    pub(super) async fn is_classic(&self, connection: &Connection) -> Result<bool, Error> {
-        let mut arguments = FieldTable::default();
-        arguments.insert("x-queue-type".into(), text("classic"));
-        let declared = declare(connection, self.queue("")?, self.with_stated(arguments));
-        Ok(declared.await.is_ok())
-    }
-
-    /// Adds the TTL and the single active consumer to `arguments`, if the user stated them.
-    fn with_stated(&self, mut arguments: FieldTable) -> FieldTable {
         if let Some(ttl) = self.ttl {
             let ttl = i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX);
             arguments.insert("x-message-ttl".into(), ttl.into());
@@ -106,7 +93,7 @@ impl Topology {
         if self.is_single {
             arguments.insert("x-single-active-consumer".into(), true.into());
         }
-        arguments
+        declare(connection, self.queue("")?, arguments).await
     }
 
     pub(super) async fn bind(&self, channel: &Channel) -> Result<(), Error> {
@@ -178,29 +165,33 @@ pub(super) async fn find(channel: &Channel, queue: ShortString) -> Result<Queue,
 pub(super) fn is_missing(found: &Result<Queue, Error>) -> bool {
     found
         .as_ref()
-        .is_err_and(|error| is_reply(error, &AMQPSoftError::NOTFOUND))
+        .is_err_and(|error| reply(error, &AMQPSoftError::NOTFOUND).is_some())
 }
 
 /// Whether the broker has refused a request because of its arguments.
 pub(super) fn is_refused<T>(reply: &Result<T, Error>) -> bool {
-    reply
-        .as_ref()
-        .is_err_and(|error| is_reply(error, &AMQPSoftError::PRECONDITIONFAILED))
+    reply.as_ref().is_err_and(|error| refusal(error).is_some())
 }
 
-/// Whether the error is the broker's refusal with this code.
-fn is_reply(error: &Error, code: &AMQPSoftError) -> bool {
+/// Returns the broker's text, if it has refused a request because of its arguments.
+pub(super) fn refusal(error: &Error) -> Option<&str> {
+    reply(error, &AMQPSoftError::PRECONDITIONFAILED)
+}
+
+/// Returns the broker's text, if the error is its reply with this code.
+fn reply<'e>(error: &'e Error, code: &AMQPSoftError) -> Option<&'e str> {
     let Error::Broker { source, .. } = error else {
-        return false;
+        return None;
     };
-    let Some(ErrorKind::ProtocolError(reply)) = source.downcast_ref().map(lapin::Error::kind) else {
-        return false;
+    let ErrorKind::ProtocolError(reply) = source.downcast_ref::<lapin::Error>()?.kind() else {
+        return None;
     };
-    matches!(reply.kind(), AMQPErrorKind::Soft(found) if found == code)
+    let has_code = matches!(reply.kind(), AMQPErrorKind::Soft(found) if found == code);
+    has_code.then(|| reply.get_message().as_str())
 }
 
 /// Declares a queue on a channel of its own, since a refusal closes the channel.
-async fn declare(connection: &Connection, queue: ShortString, arguments: FieldTable) -> Result<(), Error> {
+pub(super) async fn declare(connection: &Connection, queue: ShortString, arguments: FieldTable) -> Result<(), Error> {
     let action = format!("declare the queue `{queue}`");
     let channel = channel(connection).await?;
     let declared = channel

@@ -67,6 +67,7 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
             (None, None) => "the stream has no `trimmed_after`".to_owned(),
         },
         to_limit_age: Some("trim the stream by age, and pass that age to `Stream::trimmed_after`"),
+        allows_handovers: true,
         losses,
         ..RedeliveryInfo::default()
     })

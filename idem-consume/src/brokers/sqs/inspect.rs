@@ -3,7 +3,7 @@
 use idem::internal::duration::write;
 
 use super::topology::{RETENTION, Topology};
-use crate::consumer::doctor::RedeliveryInfo;
+use crate::consumer::doctor::{RedeliveryInfo, allows_handovers};
 use crate::error::Error;
 use crate::health::finding::Finding;
 
@@ -35,6 +35,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         expiry: Some(retention),
         because: format!("a `MessageRetentionPeriod` of {}", write(retention)),
         delivery_limit: receives.map(|receives| receives.saturating_sub(1)),
+        allows_handovers: allows_handovers(receives),
         losses,
         ..RedeliveryInfo::default()
     })

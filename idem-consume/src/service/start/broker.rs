@@ -74,8 +74,9 @@ impl<DB: Backend> CheckedLoop<DB> {
         let Runner {
             broker, reader, shared, ..
         } = &self.runner;
+        let name = &shared.settlement.status.consumer;
         let is_ordered = self.runner.is_ordered.load(Relaxed);
-        let mut info = examine(&**broker, &reader.order, is_ordered).await;
+        let mut info = examine(name, &**broker, reader, is_ordered).await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
             // Show now why the broker is unreachable, because the next step may wait long for it.
             if let Err(error @ Error::Broker { .. }) = &info {
@@ -86,7 +87,7 @@ impl<DB: Backend> CheckedLoop<DB> {
             // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
             // that it had prefetched.
             self.declared.get_or_try_init(|| self.runner.declare()).await?;
-            info = examine(&**broker, &reader.order, is_ordered).await;
+            info = examine(name, &**broker, reader, is_ordered).await;
         }
 
         // If the settings cannot be read, fail, unless the user has waived this check.
@@ -101,9 +102,11 @@ impl<DB: Backend> CheckedLoop<DB> {
             }
             info => info?,
         };
+        if info.allows_handovers {
+            self.runner.handovers.allow();
+        }
 
         // One handler's retry redelivers the message to all, so the comparison needs the highest `attempts` among them.
-        let name = &shared.settlement.status.consumer;
         let attempts = self
             .handlers
             .iter()

@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use super::flush;
 use crate::stage::{Line, Rabbit, World, until};
 
-const KEYS: usize = 10;
-const EVENTS: usize = 40;
+pub(super) const KEYS: usize = 10;
+pub(super) const EVENTS: usize = 40;
 
 /// A key's earlier events take longer, so that its later ones would overtake them.
 #[idempotent(key = "id", consumer = "in-order", retain = "forever")]
@@ -30,21 +30,34 @@ async fn record(tx: &mut PgConnection, MessageId(id): MessageId, Json(number): J
 
 /// The services that read a world's broker.
 #[derive(Default)]
-struct Replicas {
+pub(super) struct Replicas {
     /// Whether they waive the check `order`. Otherwise a RabbitMQ queue has a single active consumer.
     waives_order: bool,
     /// The URL of RabbitMQ, if it is not the world's.
     url: Option<String>,
+    /// Whether they reach the database through the line that the test can cut.
+    is_behind_line: bool,
     stop: CancellationToken,
-    monitors: Vec<Monitor>,
+    pub(super) monitors: Vec<Monitor>,
     tasks: Vec<JoinHandle<Result<(), idem_consume::Error>>>,
 }
 
 impl Replicas {
-    async fn service(&self, world: &World) -> Service<Postgres> {
+    pub(super) fn behind_line() -> Self {
+        Self {
+            is_behind_line: true,
+            ..Self::default()
+        }
+    }
+
+    pub(super) async fn service(&self, world: &World) -> Service<Postgres> {
         let mut setup = world.setup.clone();
         setup.broker = self.url.clone().unwrap_or(setup.broker);
-        let service = bare_service(world).await;
+        let service = if self.is_behind_line {
+            service_on(world, &setup.database).await
+        } else {
+            bare_service(world).await
+        };
         let service = match setup.kind {
             Kind::Rabbit if self.waives_order => service.broker(setup.queue(), Id::Event),
             Kind::Rabbit => service.broker(setup.queue().single_active_consumer(), Id::Event),
@@ -61,7 +74,7 @@ impl Replicas {
     }
 
     /// Starts this many more, and waits until they are healthy.
-    async fn add(&mut self, world: &World, replicas: usize) {
+    pub(super) async fn add(&mut self, world: &World, replicas: usize) {
         for _ in 0..replicas {
             let service = self.service(world).await;
             let monitor = service.monitor();
@@ -77,7 +90,7 @@ impl Replicas {
     }
 
     /// Stops them, and returns their findings.
-    async fn stop(self) -> String {
+    pub(super) async fn stop(self) -> String {
         let findings = self.monitors.iter().flat_map(|monitor| monitor.health().findings);
         let findings = findings.collect::<Vec<_>>().join("\n");
         self.stop.cancel();
@@ -89,8 +102,12 @@ impl Replicas {
 }
 
 /// A service that has no broker yet.
-async fn bare_service(world: &World) -> Service<Postgres> {
-    let pool = world.database.options(40).connect(&world.database.url).await.unwrap();
+pub(super) async fn bare_service(world: &World) -> Service<Postgres> {
+    service_on(world, &world.database.url).await
+}
+
+async fn service_on(world: &World, url: &str) -> Service<Postgres> {
+    let pool = world.database.options(40).connect(url).await.unwrap();
     Service::new(&pool, "consumers")
         .tenant(&idem::Tenant::new(&world.setup.name).unwrap())
         .waive("durability")
@@ -101,22 +118,26 @@ async fn bare_service(world: &World) -> Service<Postgres> {
 }
 
 /// Stops the service once it has started, and returns its error if it did not.
-async fn refusal(service: Service<Postgres>) -> Option<String> {
+pub(super) async fn refusal(service: Service<Postgres>) -> Option<String> {
     let monitor = service.monitor();
     let started = until("the start", async || monitor.health().is_healthy());
     service.run_until(started).await.err().map(|error| error.to_string())
 }
 
-/// Publishes these events, and waits until they and all earlier ones have taken effect.
-async fn consume(world: &World, numbers: Range<usize>) {
-    let count = numbers.end;
+pub(super) async fn publish(world: &World, numbers: Range<usize>) {
     let events = numbers.map(|number| world.event(number).key(format!("key-{}", number % KEYS)));
     world.store(events).await;
     flush(world, world.setup.relay(&world.pool)).await;
+}
+
+/// Publishes these events, and waits until they and all earlier ones have taken effect.
+pub(super) async fn consume(world: &World, numbers: Range<usize>) {
+    let count = numbers.end;
+    publish(world, numbers).await;
     until("the events", async || world.effects().await.len() == count).await;
 }
 
-async fn assert_in_order(world: &World) {
+pub(super) async fn assert_in_order(world: &World) {
     let effects = crate::stage::effects(&world.pool).await;
     let numbers: Vec<usize> = effects.iter().map(|number| number.parse().unwrap()).collect();
     for key in 0..KEYS {
