@@ -70,6 +70,8 @@ pub(crate) struct Draft {
 )]
 impl Event {
     /// An event whose payload is this value as JSON. Its name says what happened, and is part of its [id](EventId).
+    ///
+    /// JSON has no NaN and no infinity, so such a float is written as `null`.
     pub fn new<T: Serialize + ?Sized>(name: impl Into<String>, payload: &T) -> Self {
         match serde_json::to_vec(payload) {
             Ok(json) => Self::bytes(name, "application/json", json),
