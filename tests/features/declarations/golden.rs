@@ -112,6 +112,7 @@ async fn p17_the_ids_by_which_operators_accept_unsafe_changes_are_stable_across_
     let golden = [
         "book:13832b6a7b32",
         "book:26e90dbc255f",
+        "book:284387d09122",
         "book:a17060e30489",
         "no_tify__:08ee8e95f8ca",
         "orders:62eede39ed58",

@@ -23,7 +23,7 @@ pub(super) async fn first(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyh
     log(tx, "first", &id).await
 }
 
-#[idempotent(key = "id", consumer = "second", attempts = 5, redelivery = "1d", retain = "3d")]
+#[idempotent(key = "id", consumer = "second", attempts = 5, redelivery = "4d", retain = "14d")]
 pub(super) async fn second(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
     log(tx, "second", &id).await
 }

@@ -26,12 +26,14 @@ pub(super) fn advice(topology: &Topology) -> String {
     calls.push("single_active_consumer()".to_owned());
 
     let stated_limit = topology.stated_limit.filter(|limit| *limit > BROKERS_LIMIT);
+    let limit = stated_limit.unwrap_or(DELIVERY_LIMIT);
+    if !topology.declares || limit != DELIVERY_LIMIT {
+        calls.push(format!("delivery_limit({limit})"));
+    }
+
     let how = if topology.declares {
-        calls.extend(stated_limit.map(|limit| format!("delivery_limit({limit})")));
         "read a new queue".to_owned()
     } else {
-        let limit = stated_limit.unwrap_or(DELIVERY_LIMIT);
-        calls.push(format!("delivery_limit({limit})"));
         format!(
             "create a new queue like `{name}`, but with the arguments `{{\"x-queue-type\": \"quorum\", \
              \"x-single-active-consumer\": true, \"x-delivery-limit\": {limit}}}`, and read it"

@@ -5,9 +5,11 @@ use std::time::Duration;
 use idem_consume::rabbitmq::Queue;
 use idem_consume::{Consumer, Id, Order};
 use idem_consume_tests::Kind;
+use idem_tests::own::RabbitMq as Node;
 use lapin::BasicProperties;
 use lapin::options::BasicPublishOptions;
-use lapin::types::AMQPValue;
+use lapin::types::{AMQPValue, FieldTable};
+use tokio::task::block_in_place;
 
 use super::order::{Replicas, bare_service, consume, refusal};
 use crate::stage::{Rabbit, World, until};
@@ -44,7 +46,7 @@ async fn assert_receives(world: &World, queue: Queue) {
     let monitor = service.monitor();
     let handled = async {
         until("the start", async || monitor.health().is_healthy()).await;
-        let mut headers = lapin::types::FieldTable::default();
+        let mut headers = FieldTable::default();
         headers.insert("message-id".into(), text("1"));
         headers.insert("event-name".into(), text("counted"));
         let properties = BasicProperties::default()
@@ -123,6 +125,20 @@ async fn p18_a_queue_whose_arguments_cannot_be_read_is_taken_as_the_program_desc
     long.create("", &with_extras(quorum(1000))).await;
     let queue = Queue::new(Rabbit::url(), name).single_active_consumer();
     assert_eq!(refusal_of(&world, queue.delivery_limit(1000)).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_without_the_permission_to_configure_a_queue_is_taken_as_the_program_describes_it() {
+    let node = block_in_place(Node::start);
+    let world = World::new(Kind::Rabbit).await;
+    let rabbit = Rabbit::at(&node.url(), &world.setup.name).await;
+    rabbit.create("", &quorum(1000)).await;
+    block_in_place(|| node.control(&["set_permissions", "guest", "^$", ".*", ".*"]));
+
+    let queue = || Queue::new(node.url(), &world.setup.name).single_active_consumer();
+    let said = refusal_of(&world, queue()).await.unwrap();
+    assert!(said.contains("`.delivery_limit(10_000)`"), "{said}");
+    assert_eq!(refusal_of(&world, queue().delivery_limit(10_000)).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
