@@ -82,7 +82,6 @@ async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error
             .is_some_and(|found| !found.has_single_active_consumer())
     {
         info.with_order.push(without_single_active_consumer(topology));
-        return Ok(info);
     }
     if limit.is_some_and(|limit| limit <= BROKERS_LIMIT) {
         info.with_order.push(with_low_limit(topology, arguments.as_ref()));
@@ -136,7 +135,8 @@ fn with_low_limit(topology: &Topology, arguments: Option<&Arguments>) -> Finding
         "raise the queue's `delivery-limit` to 10,000 with a policy, and then call `.delivery_limit(10_000)`"
             .to_owned();
     if arguments.is_none() {
-        remedy += ". idem could not read the queue's arguments, which needs the permission `configure`, so check them with \
+        remedy += ". idem could not read the queue's arguments, because the user lacks the permission `configure` or they are too \
+            long, so check them with \
             `rabbitmqctl list_queues name type arguments`. A policy cannot raise a low `x-delivery-limit`, and a classic queue needs \
             no policy";
     }

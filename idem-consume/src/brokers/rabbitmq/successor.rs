@@ -40,7 +40,7 @@ pub(super) fn advice(topology: &Topology) -> String {
         )
     };
     format!(
-        "{how} with `{}`. Keep your other calls on the `Queue`. If `{name}` exists, move its bindings, producers and messages to the new \
+        "{how} with `{}`. Keep your calls for TLS, further servers and the prefetch. If `{name}` exists, move its bindings, producers and messages to the new \
          queue, as {MOVING} says",
         calls.join(".")
     )

@@ -106,6 +106,17 @@ async fn p18_ones_own_queue_that_cannot_keep_an_order_is_refused_and_the_offered
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_waiving_the_order_does_not_hide_a_low_delivery_limit() {
+    let world = World::new(Kind::Rabbit).await;
+    let arguments = [("x-queue-type", text("quorum")), ("x-delivery-limit", 2.into())];
+    world.rabbit().create("", &arguments).await;
+    let queue = Queue::new(Rabbit::url(), &world.setup.name).single_active_consumer();
+    let service = bare_service(&world).await.broker(queue, Id::Event).waive("order");
+    let said = refusal(service).await.unwrap();
+    assert!(said.contains("error [loss]"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p18_ones_own_queue_that_keeps_an_order_starts_without_a_stated_limit() {
     let classic = vec![("x-single-active-consumer", true.into())];
     for arguments in [with_extras(classic), quorum(21), with_extras(quorum(1000))] {
