@@ -264,3 +264,18 @@ async fn p17_a_handler_that_already_runs_with_its_first_effect_restarts_and_gain
         assert_eq!(store.start(&service(&[next])).await, "");
     }
 }
+
+#[tokio::test]
+async fn p21_a_rollback_across_a_first_effect_starts_with_a_warning_about_its_retries_in_both_directions() {
+    let store = Store::new().await;
+    let plain = service(&[book()]);
+    let charging = service(&[book().effect("charge", "STRIPE")]);
+    store.begin_with(&[book()]).await;
+    store.start_accepting(&charging).await;
+    assert_has(&store.start(&plain).await, &["has no effect any more", "being retried"]);
+
+    // Nobody has accepted an effect that the handler had from the start.
+    store.begin_with(&[book().effect("charge", "STRIPE")]).await;
+    assert_eq!(store.start(&plain).await, "");
+    assert_has(&store.start(&charging).await, &["its first effect", "being retried"]);
+}
