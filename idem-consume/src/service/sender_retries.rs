@@ -21,6 +21,8 @@ use crate::service::start::judge::Judge;
 /// No built-in sender retries for longer than this (see `Sender::retries`). A worker whose handlers all outlast it reads no reports.
 const MAX_RETRIES: Duration = Duration::from_hours(76);
 
+const WILDCARDS: [char; 3] = ['*', '#', '>'];
+
 /// The webhooks and the handlers of a service.
 pub(super) struct SenderRetries<DB: Backend> {
     pool: Pool<DB>,
@@ -28,8 +30,9 @@ pub(super) struct SenderRetries<DB: Backend> {
     judge: Judge,
     webhooks: Vec<WebhookRoute>,
     handlers: Vec<InboxHandler>,
-    /// Whether this is a web process that does not know its workers' routes.
-    lacks_routes: bool,
+    /// The `consumer` of each handler that this process routes.
+    routed: Vec<&'static str>,
+    is_web: bool,
     /// Whether other processes may belong to the service. That is not so in a test's harness.
     has_replicas: bool,
 }
@@ -37,7 +40,8 @@ pub(super) struct SenderRetries<DB: Backend> {
 /// A handler that gets an inbox's messages, and keeps its claims for no longer than [`MAX_RETRIES`].
 struct InboxHandler {
     inbox: String,
-    name: String,
+    /// How the error names the handler.
+    label: String,
     patterns: Vec<String>,
     retain: Duration,
 }
@@ -47,7 +51,8 @@ impl<DB: Backend> SenderRetries<DB> {
         let mut handlers = Vec::new();
         for (handler, route) in program.routes.iter().flatten() {
             if let Some(inbox) = QueueName::read(&route.address.queue).inbox() {
-                handlers.extend(InboxHandler::new(inbox, handler.name, &route.patterns, handler.retain));
+                let label = format!("`{}`", handler.name);
+                handlers.extend(InboxHandler::new(inbox, label, &route.patterns, handler.retain));
             }
         }
         Self {
@@ -56,14 +61,20 @@ impl<DB: Backend> SenderRetries<DB> {
             judge: Judge::new(settings),
             webhooks: own_webhooks(settings),
             handlers,
-            lacks_routes: program.routes.iter().flatten().next().is_none(),
+            routed: program
+                .routes
+                .iter()
+                .flatten()
+                .map(|(handler, _)| handler.consumer)
+                .collect(),
+            is_web: !settings.consumes,
             has_replicas: settings.declares,
         }
     }
 
     /// Fails unless each handler outlasts its senders' retries, or the program waives that check. It writes nothing.
     pub(super) async fn check(mut self) -> Result<(), Error> {
-        let needs_workers = self.lacks_routes && self.webhooks.iter().any(|webhook| webhook.retry_seconds.is_some());
+        let needs_workers = self.is_web && self.webhooks.iter().any(|webhook| webhook.retry_seconds.is_some());
         if self.has_replicas && (needs_workers || !self.handlers.is_empty()) {
             let replicas = Replicas::read_if_possible(&self.pool).await.map_err(Error::Database)?;
             let replicas = replicas.unwrap_or_default();
@@ -89,7 +100,7 @@ impl<DB: Backend> SenderRetries<DB> {
             .judge(findings.map(|finding| (finding.check, finding.severity, finding)))
     }
 
-    /// Adds the handlers of the running workers, each with the `retain` that is in force.
+    /// Adds the running workers' handlers that this process does not route, each with the `retain` that is in force.
     async fn add_handlers_of_workers(&mut self, replicas: &Replicas) -> Result<(), Error> {
         let records = Records::read(&self.pool).await.map_err(Error::Database)?;
         let workers = replicas.live().filter(|process| process.service == self.service);
@@ -98,13 +109,17 @@ impl<DB: Backend> SenderRetries<DB> {
                 continue;
             };
             for handler in &consumer.handlers {
+                if self.routed.contains(&handler.consumer.as_str()) {
+                    continue;
+                }
+                let label = format!("`{}`, a handler of a running worker,", handler.consumer);
                 let record = records
                     .handlers
                     .iter()
                     .find(|record| record.consumer == handler.consumer);
                 let retain = record.and_then(|record| record.retain);
                 self.handlers
-                    .extend(InboxHandler::new(inbox, &handler.consumer, &handler.patterns, retain));
+                    .extend(InboxHandler::new(inbox, label, &handler.patterns, retain));
             }
         }
         Ok(())
@@ -113,11 +128,11 @@ impl<DB: Backend> SenderRetries<DB> {
 
 impl InboxHandler {
     /// Returns `None` for a handler that outlasts every sender.
-    fn new(inbox: &str, name: &str, patterns: &[String], retain: Option<Retain>) -> Option<Self> {
+    fn new(inbox: &str, label: String, patterns: &[String], retain: Option<Retain>) -> Option<Self> {
         match retain {
             Some(Retain::For(retain)) if retain <= MAX_RETRIES => Some(Self {
                 inbox: inbox.to_owned(),
-                name: name.to_owned(),
+                label,
                 patterns: patterns.to_vec(),
                 retain,
             }),
@@ -139,13 +154,15 @@ fn compare(webhook: &WebhookRoute, handler: &InboxHandler) -> Option<Finding> {
     let subject = if sender.is_empty() {
         format!("the sender of an unnamed webhook of the inbox `{}`", webhook.inbox)
     } else {
-        remedy += ". If the handler is not meant for this sender, give its route a pattern that does not begin with a wildcard";
         format!("the sender of the webhook `{sender}`")
     };
+    if !sender.is_empty() && handler.patterns.iter().any(|pattern| pattern.starts_with(WILDCARDS)) {
+        remedy += ". If the handler is not meant for this sender, give its route a pattern that does not begin with a wildcard";
+    }
     let what = format!(
-        "{subject} may retry for {}, but `{}` keeps its claims for {}, so a late retry takes effect twice",
+        "{subject} may retry for {}, but {} keeps its claims for {}, so a late retry takes effect twice",
         duration::write(retries),
-        handler.name,
+        handler.label,
         duration::write(handler.retain),
     );
     Some(Finding::new(Severity::Error, "redelivery", what, &remedy))
@@ -154,7 +171,7 @@ fn compare(webhook: &WebhookRoute, handler: &InboxHandler) -> Option<Finding> {
 /// Whether a route may get the messages of the sender with this name.
 pub(super) fn may_match(pattern: &str, sender: &str) -> bool {
     let has_prefix = pattern.strip_prefix(sender).is_some_and(|rest| rest.starts_with(':'));
-    has_prefix || pattern.starts_with(['*', '#', '>'])
+    has_prefix || pattern.starts_with(WILDCARDS)
 }
 
 /// Returns the webhooks on the service's pool, and those that it has yet to mount, as in `check_declarations`.

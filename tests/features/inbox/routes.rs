@@ -107,6 +107,7 @@ async fn p7_of_a_web_process_without_routes_and_a_worker_that_forgets_its_webhoo
 
     let running_worker = start_until_reported(&world, worker("stripe:invoice.paid")).await;
     assert_forgets_too_soon(web()).await;
+    assert_forgets_too_soon(web().on("stripe:customer.created", book)).await;
     running_worker.stop().await;
 
     let running_web = start_until_reported(&world, web()).await;

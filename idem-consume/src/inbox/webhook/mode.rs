@@ -49,8 +49,8 @@ pub(crate) fn check(message: &Received) -> Result<(), &'static str> {
     match origin::text(message, HEADER) {
         Some("test") => Err(
             "this is a test event, and a webhook with several secrets or connected accounts can get those in production too. Call \
-             `.livemode(is_production)` on the `Webhook`, with a value from your configuration. Then drop this dead letter in \
-             production, and replay it elsewhere while the webhook is running",
+             `.livemode(is_production)` on the `Webhook`, with a value from your configuration. If this is production, drop this \
+             dead letter. Otherwise replay it while the webhook is running",
         ),
         Some("live") => Err(
             "this is a live event, but the webhook only takes test events. Check the value in `.livemode(is_production)`. If this is \
