@@ -127,6 +127,13 @@ impl Handler {
         self.time.is_none() && self.effect_facts.iter().all(|effect| effect.has_ledger)
     }
 
+    /// Whether it has an effect whose provider takes no idempotency key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unrepeatable_effect(&self) -> bool {
+        self.effect_facts.iter().any(|effect| effect.window.is_none())
+    }
+
     /// Whether the handler uses the tables for attempts, dead letters or effects.
     pub(crate) fn needs_side_tables(&self) -> bool {
         self.attempts.is_some() || !self.effects.is_empty()

@@ -11,6 +11,9 @@ use idem_runtime::internal::sort::sort_by_key;
 
 use crate::health::finding::Finding;
 
+/// How long an outage may last if nobody notices it at once.
+const LONG_OUTAGE: Duration = Duration::from_hours(24);
+
 /// What a broker's settings mean for redelivery.
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
@@ -32,7 +35,7 @@ pub struct RedeliveryInfo {
     pub(crate) to_limit_age: Option<&'static str>,
     /// After how many redeliveries the broker gives up by itself.
     pub(crate) delivery_limit: Option<u32>,
-    /// Whether the broker is known to redeliver so often that a process may give its messages back during an outage.
+    /// Whether the broker is known to keep the messages that a process gives back during an outage.
     pub(crate) allows_handovers: bool,
     /// Other ways in which the broker drops messages.
     pub(crate) losses: Vec<Finding>,
@@ -55,10 +58,16 @@ impl RedeliveryInfo {
     }
 }
 
-/// Whether a broker with this delivery limit, in its own terms, can spare the deliveries that handovers cost.
-#[cfg(any(feature = "nats", feature = "rabbitmq", feature = "sqs"))]
-pub(crate) fn allows_handovers(limit: Option<u32>) -> bool {
-    limit.is_none_or(|limit| limit >= 1000)
+/// Whether a broker with this delivery limit, in its own terms, and this limit on a message's age can afford handovers.
+#[cfg(any(
+    feature = "kafka",
+    feature = "nats",
+    feature = "rabbitmq",
+    feature = "redis",
+    feature = "sqs"
+))]
+pub(crate) fn allows_handovers(limit: Option<u32>, expiry: Option<Duration>) -> bool {
+    limit.is_none_or(|limit| limit >= 1000) && expiry.is_none_or(|expiry| expiry >= LONG_OUTAGE)
 }
 
 /// Compares the broker's settings with each handler in `own`, and returns the findings, the worst first.
@@ -214,7 +223,7 @@ fn expiry(handler: &Handler, policy: &Policy, info: &RedeliveryInfo) -> Option<F
     let (severity, risk) = if expiry <= delays {
         let risk = format!("the attempts of `{}` may take {}", handler.name, write(delays));
         (Severity::Error, risk)
-    } else if expiry < Duration::from_hours(24) {
+    } else if expiry < LONG_OUTAGE {
         (Severity::Warning, "an outage may last longer".to_owned())
     } else {
         return None;

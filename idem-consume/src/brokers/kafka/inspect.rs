@@ -7,14 +7,14 @@ use rdkafka::metadata::Metadata;
 
 use super::connection::{Layout, Settings};
 use super::topology::{Admin, missing, on_a_thread, options};
-use crate::consumer::doctor::RedeliveryInfo;
+use crate::consumer::doctor::{RedeliveryInfo, allows_handovers};
 use crate::error::Error;
 use crate::health::finding::Finding;
 
 pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error> {
     let mut info = on_a_thread(settings, describe).await?;
     // Kafka counts no deliveries.
-    info.allows_handovers = true;
+    info.allows_handovers = allows_handovers(None, info.redelivery);
     Ok(info)
 }
 

@@ -64,7 +64,9 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         ),
         // `MaxDeliver` includes the first delivery, and this field counts only redeliveries.
         delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
-        allows_handovers: allows_handovers(max_deliver(&consumer)),
+        allows_handovers: allows_handovers(max_deliver(&consumer), max_age)
+            && !discards(&config)
+            && consumer.inactive_threshold.is_zero(),
         losses,
         with_order: Vec::from_iter(too_few_deliveries(&consumer)),
         ..RedeliveryInfo::default()
@@ -91,13 +93,10 @@ fn too_few_deliveries(consumer: &consumer::Config) -> Option<Finding> {
 /// Returns a warning for each setting that can lose messages. `is_missing` says that the durable consumer does not
 /// exist yet.
 fn check_settings(stream: &stream::Config, consumer: &consumer::Config, is_missing: bool) -> Vec<Finding> {
-    let is_limited = stream.max_messages > 0 || stream.max_bytes > 0;
-    let discards = (is_limited && stream.discard == DiscardPolicy::Old)
-        || (stream.max_messages_per_subject > 0 && !stream.discard_new_per_subject);
     let needs_interest = stream.retention == RetentionPolicy::Interest;
     let checks = [
         (
-            discards,
+            discards(stream),
             "when the stream reaches its limit of messages or bytes, it drops the oldest messages, even if they are \
              unacknowledged",
             "set `Discard` to new, and also set `DiscardNewPerSubject` if there is a limit per subject; or remove all \
@@ -128,4 +127,11 @@ fn check_settings(stream: &stream::Config, consumer: &consumer::Config, is_missi
     found
         .map(|(_, what, remedy)| Finding::loss(Severity::Warning, what, remedy))
         .collect()
+}
+
+/// Whether the stream drops its oldest messages at a limit on their number or their size.
+fn discards(stream: &stream::Config) -> bool {
+    let is_limited = stream.max_messages > 0 || stream.max_bytes > 0;
+    (is_limited && stream.discard == DiscardPolicy::Old)
+        || (stream.max_messages_per_subject > 0 && !stream.discard_new_per_subject)
 }

@@ -5,6 +5,7 @@
 //! from a server's text, so an answer in any other form means that the arguments are unknown.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use lapin::Connection;
 use lapin::types::{AMQPValue, FieldTable, ShortString};
@@ -56,6 +57,15 @@ impl Arguments {
 
     pub(super) fn has_single_active_consumer(&self) -> bool {
         self.0.get(SINGLE_ACTIVE_CONSUMER) == Some(&true.into())
+    }
+
+    pub(super) fn ttl(&self) -> Option<Duration> {
+        let milliseconds = self.0.get("x-message-ttl")?.as_long_long_int()?;
+        Some(Duration::from_millis(milliseconds.try_into().ok()?))
+    }
+
+    pub(super) fn limits_length(&self) -> bool {
+        self.0.contains_key("x-max-length") || self.0.contains_key("x-max-length-bytes")
     }
 
     /// Returns `x-delivery-limit`. A negative value means that there is no limit, and gives the highest number.

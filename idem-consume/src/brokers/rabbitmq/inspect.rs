@@ -59,7 +59,7 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
         ),
         to_limit_age: Some("give the queue a TTL, and pass the same value to `Queue::ttl`"),
         delivery_limit: Some(topology.delivery_limit()),
-        allows_handovers: allows_handovers(Some(topology.delivery_limit())),
+        allows_handovers: allows_handovers(Some(topology.delivery_limit()), topology.ttl),
         ..RedeliveryInfo::default()
     }
 }
@@ -86,7 +86,13 @@ async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error
     if limit.is_some_and(|limit| limit <= BROKERS_LIMIT) {
         info.with_order.push(with_low_limit(topology, arguments.as_ref()));
     }
-    info.allows_handovers = allows_handovers(limit);
+    let ttl = arguments
+        .as_ref()
+        .and_then(Arguments::ttl)
+        .into_iter()
+        .chain(topology.ttl)
+        .min();
+    info.allows_handovers = allows_handovers(limit, ttl) && !arguments.is_some_and(|found| found.limits_length());
     Ok(info)
 }
 

@@ -8,7 +8,7 @@ use idem::internal::duration::write;
 use redis::{FromRedisValue, InfoDict, Value, cmd};
 
 use super::topology::{ConsumerGroup, added, connection};
-use crate::consumer::doctor::RedeliveryInfo;
+use crate::consumer::doctor::{RedeliveryInfo, allows_handovers};
 use crate::error::Error;
 use crate::health::finding::Finding;
 
@@ -67,7 +67,7 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
             (None, None) => "the stream has no `trimmed_after`".to_owned(),
         },
         to_limit_age: Some("trim the stream by age, and pass that age to `Stream::trimmed_after`"),
-        allows_handovers: true,
+        allows_handovers: allows_handovers(None, trimmed_after.or(seen)),
         losses,
         ..RedeliveryInfo::default()
     })

@@ -35,7 +35,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         expiry: Some(retention),
         because: format!("a `MessageRetentionPeriod` of {}", write(retention)),
         delivery_limit: receives.map(|receives| receives.saturating_sub(1)),
-        allows_handovers: allows_handovers(receives),
+        allows_handovers: allows_handovers(receives, Some(retention)),
         losses,
         ..RedeliveryInfo::default()
     })

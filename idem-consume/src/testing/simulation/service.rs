@@ -210,7 +210,9 @@ impl Replicas for World {
     }
 
     fn has_others(&self) -> bool {
-        self.state().has(Fault::Deploy)
+        // A process that cannot report goes by what it has last read.
+        let state = self.state();
+        state.has(Fault::Deploy) || state.has(Fault::ReportsFail)
     }
 
     fn has_paused(&self, handler: &str) -> bool {

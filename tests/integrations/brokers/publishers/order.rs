@@ -106,7 +106,7 @@ pub(super) async fn bare_service(world: &World) -> Service<Postgres> {
     service_on(world, &world.database.url).await
 }
 
-async fn service_on(world: &World, url: &str) -> Service<Postgres> {
+pub(super) async fn service_on(world: &World, url: &str) -> Service<Postgres> {
     let pool = world.database.options(40).connect(url).await.unwrap();
     Service::new(&pool, "consumers")
         .tenant(&idem::Tenant::new(&world.setup.name).unwrap())
