@@ -17,9 +17,11 @@ fn service(pool: &sqlx::PgPool, url: &str) -> Service<Postgres> {
     Service::new(pool, "shop").on("orders.paid", ship).publish_to(Nats::new(url))
 }
 
-#[idempotent(key = "id", consumer = "invoicing")]
-async fn invoice(tx: &mut Transaction<'_, Postgres>, id: &str, order: &str) -> anyhow::Result<()> {
-    let event = Event::new("orders.invoiced", &order).id_from(("invoicing", id));
-    idem::publish(tx, event).await?;
+#[idempotent(key = "key", consumer = "billing")]
+async fn invoice(tx: &mut Transaction<'_, Postgres>, key: &str, lines: &[u32]) -> anyhow::Result<()> {
+    for line in lines {
+        let event = Event::new("lines.billed", line).id_from(("billing", key, line));
+        idem::publish(tx, event).await?;
+    }
     Ok(())
 }

@@ -191,10 +191,16 @@ impl Event {
     /// outside a delivery, where the id is otherwise a fresh UUID of version 7: if a request is repeated, receivers
     /// then recognise its event.
     ///
+    /// Events with the same name and key get the same id, and receivers skip all but the first. So the key has to
+    /// identify both the code that publishes and the event. A message's key alone is not enough, because other
+    /// handlers get that message too, and one handler may publish several events for it.
+    ///
     /// ```
     /// # extern crate idem_runtime as idem;
     /// # let request_id = "r-1";
-    /// let event = idem::Event::new("order.placed", &"o-17").id_from(("orders", request_id));
+    /// for line in [1, 2, 3] {
+    ///     let event = idem::Event::new("line.billed", &line).id_from(("billing", request_id, line));
+    /// }
     /// ```
     pub fn id_from(self, key: impl Key) -> Self {
         self.set(encode("id_from", &key), |draft, key| draft.id_from = Some(key))
