@@ -1,13 +1,16 @@
 //! The version of a key, and which versions may follow it.
 
-/// A number that increases with each change to what the key names: an aggregate's version, a sequence number, a
-/// timestamp as an integer.
+/// A number that increases with each change to what the key names, such as an aggregate's version or a sequence number.
+///
+/// Every event needs a higher version than the one before it, also a delete. A timestamp does not guarantee that: of two
+/// events with the same one, the second is skipped. If you replace stored timestamps with a counter that starts lower,
+/// every event is stale.
 ///
 /// All integers are versions. They are stored as signed 64-bit integers.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the version of a message",
     label = "a version is an integer that increases with each change",
-    note = "for a timestamp, use its integer form, as in `version = \"event.time.timestamp_micros()\"`; strings and floats have no safe order"
+    note = "use a counter that the producer increases with every event; strings and floats have no safe order, and of two events with the same timestamp, the second would be skipped"
 )]
 pub trait Version {
     /// Returns the version as the number that is stored.
