@@ -124,6 +124,61 @@ async fn a_correct_handler_passes_fault_injection() -> anyhow::Result<()> {
     db.close_with(0).await
 }
 
+struct Order { id: u32, items: Vec<String> }
+
+#[derive(Debug, PartialEq)]
+enum Reservation { Made, SoldOut }
+
+#[derive(Debug, thiserror::Error)]
+enum StockError {
+    #[error("the delivery has failed")]
+    Delivery(#[from] idem::Error),
+    #[error("the database has failed")]
+    Database(#[from] sqlx::Error),
+    #[error("an item is sold out")]
+    SoldOut,
+}
+
+async fn take_from_stock(conn: &mut PgConnection, item: &str) -> Result<(), StockError> {
+    let take = sqlx::query("UPDATE stock SET units = units - 1 WHERE item = $1 AND units > 0").bind(item);
+    if take.execute(conn).await?.rows_affected() == 0 {
+        return Err(StockError::SoldOut);
+    }
+    Ok(())
+}
+
+#[idempotent(key = "order.id", consumer = "reservations")]
+async fn reserve(tx: &mut PgConnection, order: &Order) -> Result<Reservation, StockError> {
+    let reserved = idem::savepoint(tx, async |tx: &mut PgConnection| {
+        for item in &order.items {
+            take_from_stock(tx, item).await?;
+        }
+        Ok(())
+    });
+    match reserved.await {
+        Ok(()) => Ok(Reservation::Made),
+        Err(StockError::SoldOut) => Ok(Reservation::SoldOut), // commits only the claim
+        Err(error) => Err(error),
+    }
+}
+
+#[tokio::test]
+async fn an_order_with_an_item_that_is_sold_out_reserves_nothing() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    let stock = "CREATE TABLE stock (item text, units bigint); INSERT INTO stock VALUES ('cup', 1), ('pot', 0)";
+    sqlx::raw_sql(stock).execute(&db.pool).await?;
+
+    let both = Order { id: 1, items: vec!["cup".into(), "pot".into()] };
+    assert_eq!(reserve(&db.pool, &both).await?, Outcome::Processed(Reservation::SoldOut));
+    assert_eq!(reserve(&db.pool, &both).await?, Outcome::Duplicate);
+    let last_cup = Order { id: 2, items: vec!["cup".into()] };
+    let pool = db.pool.clone();
+    let spawned = tokio::spawn(async move { reserve(&pool, &last_cup).await });
+    assert_eq!(spawned.await??, Outcome::Processed(Reservation::Made));
+    db.close_with(0).await
+}
+
 type Conn = sqlx::PgConnection;
 
 #[idempotent(key = "event.id", consumer = "points")]
