@@ -17,6 +17,9 @@ const SUBJECT: &str = "payments.received";
 /// How long the broker waits before it delivers a failed message again.
 const BACKOFF: Duration = Duration::from_secs(1);
 
+/// How often a message is tried if its error is not transient. Its account may be about to be created, for example.
+const DELIVERIES: i64 = 5;
+
 pub(crate) async fn declare(nats: &Context) -> anyhow::Result<PullConsumer> {
     let stream = stream::Config {
         name: "payments".to_owned(),
@@ -42,19 +45,20 @@ pub(crate) async fn publish(nats: &Context, payment: &Payment) -> anyhow::Result
 pub(crate) async fn consume(consumer: &PullConsumer, pool: &PgPool) -> anyhow::Result<()> {
     let mut messages = consumer.stream().max_messages_per_batch(10).messages().await?;
     while let Some(message) = messages.try_next().await? {
-        let answer = settle(pool, &message.payload).await;
+        let deliveries = message.info().map_err(|error| anyhow!(error))?.delivered;
+        let answer = settle(pool, &message.payload, deliveries).await;
         message.ack_with(answer).await.map_err(|error| anyhow!(error))?;
     }
     bail!("the broker has ended the subscription")
 }
 
 /// Handles a message, and returns the answer for the broker.
-async fn settle(pool: &PgPool, payload: &[u8]) -> AckKind {
+async fn settle(pool: &PgPool, payload: &[u8], deliveries: i64) -> AckKind {
     let Err(error) = handle(pool, payload).await else {
         return AckKind::Ack;
     };
     // `anyhow::Error` does not implement `Error`, but dereferences to one.
-    if idem::is_transient(&*error) {
+    if idem::is_transient(&*error) || deliveries < DELIVERIES {
         println!("to be retried: {error:#}");
         return AckKind::Nak(Some(BACKOFF));
     }

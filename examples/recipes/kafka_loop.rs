@@ -5,10 +5,14 @@
 
 use std::time::Duration;
 
+use idem::error::Marked;
 use rdkafka::consumer::{Consumer as _, StreamConsumer};
 use rdkafka::message::{BorrowedHeaders, BorrowedMessage};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::{ClientConfig, Message as _};
+
+/// How often a record may fail with an unknown error. What it needs may still arrive on another topic.
+const ATTEMPTS: u32 = 5;
 
 /// Calls `handle` for each record of the topic. If this returns an error, start it again: nothing is lost.
 pub(crate) async fn consume(
@@ -28,11 +32,16 @@ pub(crate) async fn consume(
 
     loop {
         let record = consumer.recv().await?;
+        let mut failures = 0;
         while let Err(error) = handle(record.payload().unwrap_or_default()).await {
             eprintln!("a record has failed: {error:#}");
             if !idem::is_transient(&*error) {
-                dead_letter(&producer, &record).await?;
-                break;
+                failures += 1;
+                let is_marked_permanent = error.is::<Marked>();
+                if is_marked_permanent || failures == ATTEMPTS {
+                    dead_letter(&producer, &record).await?;
+                    break;
+                }
             }
             // If this goes on beyond `max.poll.interval.ms`, another consumer gets the record too. Only one applies it.
             tokio::time::sleep(Duration::from_secs(1)).await;

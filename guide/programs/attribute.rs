@@ -21,15 +21,21 @@ async fn handle(pool: &PgPool, payload: &[u8]) -> anyhow::Result<()> {
     Ok(())
 }
 
+use std::sync::LazyLock;
+use idem::{Policy, Received, Verdict};
+
+static POLICY: LazyLock<Policy> = LazyLock::new(|| Policy::new().retry_unmarked_errors());
+
 async fn answer(pool: &PgPool, message: &mut Message) -> anyhow::Result<()> {
-    let Err(error) = handle(pool, &message.payload).await else {
-        return message.ack().await;
-    };
-    eprintln!("a message has failed: {error:#}");
-    if idem::is_transient(&*error) {
-        message.nack().await // redeliver after a delay
-    } else {
-        message.reject().await // move to the broker's dead-letter queue
+    let result = handle(pool, &message.payload).await;
+    if let Err(error) = &result {
+        eprintln!("a message has failed: {error:#}");
+    }
+    let received = Received::new(message.payload.clone()).attempt(message.deliveries).policy(&POLICY);
+    match received.verdict(&result) {
+        Verdict::Acknowledge { .. } => message.ack().await,
+        Verdict::Redeliver { after, .. } => message.nack(after).await,
+        Verdict::DeadLetter { .. } => message.reject().await, // move to the broker's dead-letter queue
     }
 }
 
@@ -51,7 +57,7 @@ async fn an_instrumented_handler_skips_a_duplicate() -> anyhow::Result<()> {
 }
 
 /// Stands in for the message type of a broker's client.
-struct Message { payload: Vec<u8>, answers: Vec<&'static str> }
+struct Message { payload: Vec<u8>, deliveries: u32, answers: Vec<&'static str> }
 
 impl Message {
     async fn ack(&mut self) -> anyhow::Result<()> {
@@ -59,8 +65,9 @@ impl Message {
         Ok(())
     }
 
-    async fn nack(&mut self) -> anyhow::Result<()> {
+    async fn nack(&mut self, _delay: std::time::Duration) -> anyhow::Result<()> {
         self.answers.push("nack");
+        self.deliveries += 1;
         Ok(())
     }
 
@@ -74,17 +81,32 @@ impl Message {
 async fn a_duplicate_is_acknowledged_a_bad_payload_is_rejected_and_an_outage_is_retried() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
     let payload = r#"{"id": "evt-1", "account": 1, "amount": 100}"#;
-    let mut message = Message { payload: payload.into(), answers: Vec::new() };
+    let mut message = Message { payload: payload.into(), deliveries: 1, answers: Vec::new() };
 
     // The table of claims is missing until the migration has run.
     answer(&db.pool, &mut message).await?;
     idem::migrate(&db.pool).await?;
     answer(&db.pool, &mut message).await?;
     answer(&db.pool, &mut message).await?;
-    message.payload.clear();
+    message = Message { payload: Vec::new(), deliveries: 10, ..message };
     answer(&db.pool, &mut message).await?;
 
     assert_eq!(message.answers, ["nack", "ack", "ack", "reject"]);
+    db.close_with(100).await
+}
+
+#[tokio::test]
+async fn a_payment_that_arrives_before_its_account_is_retried() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    let payload = r#"{"id": "evt-1", "account": 2, "amount": 100}"#;
+    let mut message = Message { payload: payload.into(), deliveries: 1, answers: Vec::new() };
+
+    answer(&db.pool, &mut message).await?;
+    sqlx::query("UPDATE accounts SET id = 2").execute(&db.pool).await?;
+    answer(&db.pool, &mut message).await?;
+
+    assert_eq!(message.answers, ["nack", "ack"]);
     db.close_with(100).await
 }
 

@@ -28,6 +28,7 @@ async fn the_program_books_once_rejects_for_good_and_retries_a_conflict_with_one
         publish(payment);
     }
     consumer.wait_for("the duplicate", |line| line.starts_with("skipped \"pay-1\""));
+    consumer.wait_for("a retry", |line| line == "to be retried: there is no account `nobody`");
     consumer.wait_for("the rejection", |line| line == "rejected: there is no account `nobody`");
 
     let conflict = "CREATE FUNCTION conflict() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE serialization_failure; END'; \
