@@ -257,12 +257,18 @@ pub trait ReceivedSource<'c>: Source<'c> {
     fn parts(&self) -> (&Received, &Pool<Self::Database>);
 }
 
-#[diagnostic::do_not_recommend]
-impl<DB: Backend> PoolSource<'_> for &Pool<DB> {
-    fn pool(&self) -> &Pool<DB> {
-        self
-    }
+macro_rules! pools {
+    ($($pool:ty),*) => {$(
+        #[diagnostic::do_not_recommend]
+        impl<DB: Backend> PoolSource<'_> for $pool {
+            fn pool(&self) -> &Pool<DB> {
+                self
+            }
+        }
+    )*};
 }
+
+pools!(&Pool<DB>, &&Pool<DB>, &Arc<Pool<DB>>, &&Arc<Pool<DB>>);
 
 #[diagnostic::do_not_recommend]
 impl<'c, S: PoolSource<'c>> PoolSource<'c> for Unprepared<S> {

@@ -1,6 +1,7 @@
 //! Where a delivery gets its connection: the trait [`Source`], and its implementations for sqlx's generic types.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use sqlx::pool::PoolConnection;
 use sqlx::{Pool, Transaction};
@@ -17,7 +18,7 @@ use futures_util::future::BoxFuture;
 
 /// The source of a delivery's transaction. Pass it in place of the transaction that the handler declares.
 ///
-/// - `&pool` takes one connection from the pool for the delivery.
+/// - `&pool` takes one connection from the pool for the delivery. `pool` may also be an `Arc` or a reference.
 /// - `&mut worker` keeps one connection for a loop of deliveries, and is the fastest: see [`Worker`](crate::Worker).
 /// - `&mut connection`, plain or from a pool, uses your connection.
 /// - `&mut outer`, opened by [`begin`](crate::begin()), and sqlx's own `&mut transaction` join your transaction through
@@ -54,7 +55,7 @@ use futures_util::future::BoxFuture;
 #[diagnostic::on_unimplemented(
     message = "cannot take a transaction from `{Self}`",
     label = "expected `&pool`, `&mut connection` or `&mut transaction`",
-    note = "pass a pool as `&pool` (in an `Arc`: `pool.as_ref()`; in actix's `Data`: `pool.get_ref()`), a connection as `&mut conn`, a transaction as `&mut tx`, and enable the feature of its database: `postgres`, `mysql` or `sqlite`",
+    note = "pass a pool as `&pool` (in actix's `Data`: `pool.get_ref()`), a connection as `&mut conn`, a transaction as `&mut tx`, and enable the feature of its database: `postgres`, `mysql` or `sqlite`",
     note = "idem needs sqlx 0.9: if the type is right, another version may be in the tree (`cargo tree -d`)"
 )]
 pub trait Source<'c>: Send {
@@ -159,30 +160,37 @@ pub enum Cached {
 pub trait EffectSource<'c>: Source<'c> {}
 
 #[diagnostic::do_not_recommend]
-impl<DB: Backend> EffectSource<'_> for &Pool<DB> {}
-#[diagnostic::do_not_recommend]
 impl<'c, DB: Backend> EffectSource<'c> for &'c mut PoolConnection<DB> {}
 #[diagnostic::do_not_recommend]
 impl<'c, S: EffectSource<'c>> EffectSource<'c> for Unprepared<S> {}
 
 pub(crate) type Connecting<'c, DB> = BoxFuture<'c, Result<ConnectionGuard<'c, DB>, Error>>;
 
-#[diagnostic::do_not_recommend]
-impl<'c, DB: Backend> Source<'c> for &Pool<DB> {
-    type Database = DB;
+macro_rules! pools {
+    ($($pool:ty),*) => {$(
+        #[diagnostic::do_not_recommend]
+        impl<'c, DB: Backend> Source<'c> for $pool {
+            type Database = DB;
 
-    fn shared_pool(&self) -> Option<&Pool<DB>> {
-        Some(self)
-    }
+            fn shared_pool(&self) -> Option<&Pool<DB>> {
+                Some(self)
+            }
 
-    fn sharing(&self) -> Option<Sharing<DB>> {
-        Some(Sharing::for_pool(self))
-    }
+            fn sharing(&self) -> Option<Sharing<DB>> {
+                Some(Sharing::for_pool(self))
+            }
 
-    fn connect(self) -> Connecting<'c, DB> {
-        connect(self, PhantomData)
-    }
+            fn connect(self) -> Connecting<'c, DB> {
+                connect(self, PhantomData)
+            }
+        }
+
+        #[diagnostic::do_not_recommend]
+        impl<DB: Backend> EffectSource<'_> for $pool {}
+    )*};
 }
+
+pools!(&Pool<DB>, &&Pool<DB>, &Arc<Pool<DB>>, &&Arc<Pool<DB>>);
 
 entry! {
     fn connect<'c, DB: Backend>(pool: &Pool<DB>, _lifetime: PhantomData<&'c ()>) -> Connecting<'c, DB> {

@@ -12,6 +12,7 @@ mod logs;
 mod own_names;
 mod parameters;
 mod pool_errors;
+mod sources;
 mod workers;
 
 use idem_tests::Fixture;
@@ -29,6 +30,11 @@ async fn database() -> (Fixture<Postgres>, PgPool) {
 
 async fn count(conn: &mut PgConnection) -> sqlx::Result<i64> {
     sqlx::query_scalar("SELECT n FROM counter").fetch_one(conn).await
+}
+
+/// Returns the counter as other connections see it.
+async fn committed(pool: &PgPool) -> i64 {
+    count(&mut pool.acquire().await.unwrap()).await.unwrap()
 }
 
 /// Reads and then writes, so concurrent calls lose updates unless a lock keeps them apart.
