@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 /// What identifies a message: the same in all its deliveries, and different for every other message.
 ///
-/// Strings, integers, `Uuid` (feature `uuid`), bytes, [`KafkaKey`], references to keys and tuples of keys are keys. Two
-/// deliveries are the same message if and only if their keys are equal byte for byte: nothing is trimmed, case-folded,
-/// truncated or hashed.
+/// Strings, integers, `Uuid` (feature `uuid`), dates (features `chrono` and `time`), bytes, [`KafkaKey`], references to
+/// keys and tuples of keys are keys. Two deliveries are the same message if and only if their keys are equal byte for
+/// byte: nothing is trimmed, case-folded, truncated or hashed.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -34,9 +34,9 @@ use std::sync::Arc;
 /// # Stored form
 ///
 /// The stored form is readable: a string is stored as it is, an integer in decimal, bytes in lower-case hexadecimal,
-/// and the parts of a tuple are joined with `|`. Within a part, `|` and `\` are escaped with `\`, so different keys
-/// never have the same stored form: `("a", "bc")` is `a|bc`, `("ab", "c")` is `ab|c`, and the single string `"a|bc"` is
-/// `a\|bc`.
+/// a date as `2027-01-09`, and the parts of a tuple are joined with `|`. Within a part, `|` and `\` are escaped with
+/// `\`, so different keys never have the same stored form: `("a", "bc")` is `a|bc`, `("ab", "c")` is `ab|c`, and the
+/// single string `"a|bc"` is `a\|bc`.
 ///
 /// The type is not part of the key: the bytes `[0x61]`, the string `"61"` and the number `61` are one key, and so are a
 /// `Uuid` and its hyphenated text in lower case. If one consumer receives ids of several kinds, include the kind in the
@@ -77,6 +77,10 @@ use std::sync::Arc;
 #[cfg_attr(
     not(feature = "uuid"),
     diagnostic::on_unimplemented(note = "for a `Uuid`, add `\"uuid\"` to idem's features in Cargo.toml")
+)]
+#[cfg_attr(
+    not(all(feature = "chrono", feature = "time")),
+    diagnostic::on_unimplemented(note = "for a date, add `\"chrono\"` or `\"time\"` to idem's features in Cargo.toml")
 )]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a message",
@@ -257,6 +261,22 @@ impl Key for uuid::Uuid {
     }
 }
 
+#[cfg(feature = "chrono")]
+#[diagnostic::do_not_recommend]
+impl Key for chrono::NaiveDate {
+    fn write(&self, key: &mut KeyWriter) {
+        key.part(&self.to_string());
+    }
+}
+
+#[cfg(feature = "time")]
+#[diagnostic::do_not_recommend]
+impl Key for time::Date {
+    fn write(&self, key: &mut KeyWriter) {
+        key.part(&self.to_string());
+    }
+}
+
 #[diagnostic::do_not_recommend]
 impl<B: ToOwned + Key + ?Sized> Key for Cow<'_, B> {
     fn write(&self, key: &mut KeyWriter) {
@@ -366,6 +386,10 @@ fn part_of(part: usize) -> String {
 #[cfg_attr(
     not(feature = "uuid"),
     diagnostic::on_unimplemented(note = "for a `Uuid`, add `\"uuid\"` to idem's features in Cargo.toml")
+)]
+#[cfg_attr(
+    not(all(feature = "chrono", feature = "time")),
+    diagnostic::on_unimplemented(note = "for a date, add `\"chrono\"` or `\"time\"` to idem's features in Cargo.toml")
 )]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a message",

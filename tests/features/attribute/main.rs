@@ -6,6 +6,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod dates;
 mod fits;
 mod getters;
 mod logs;
