@@ -5,7 +5,7 @@ use std::time::Duration;
 use proc_macro2::{Literal, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt;
 use syn::parse::{ParseStream, Parser};
-use syn::{Expr, Ident, LitStr, Path};
+use syn::{Expr, Ident, Path};
 
 use crate::errors::{Errors, nearest};
 
@@ -21,6 +21,7 @@ mod timing;
 mod window;
 mod written;
 
+pub(crate) use crate::args::consumer::Consumer;
 pub(crate) use crate::args::each::Each;
 pub(crate) use crate::args::in_flight::InFlight;
 pub(crate) use crate::args::numbers::{ArgumentSpans, Retries};
@@ -153,7 +154,7 @@ fn builder_call(name: &str) -> Option<&'static str> {
 #[derive(Default)]
 pub(crate) struct Args {
     pub(crate) key: Option<ExprWithText>,
-    pub(crate) consumer: Option<LitStr>,
+    pub(crate) consumer: Option<Consumer>,
     pub(crate) business_key: Option<Expr>,
     pub(crate) fingerprint: Option<Expr>,
     pub(crate) version: Option<Expr>,

@@ -8,6 +8,7 @@ mod arrival;
 pub(crate) mod batch;
 pub(crate) mod captures;
 mod combinations;
+mod consumer;
 pub(crate) mod effects;
 mod expression;
 pub(crate) mod fallbacks;
@@ -33,6 +34,7 @@ use crate::check::scope::Scope;
 /// Checks the arguments against the handler and against each other. Returns the batch if the handler has a valid
 /// `each`.
 pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Option<Batch> {
+    consumer::check(args, handler, errors);
     pool::check(args, handler, errors);
     let each = args.each.as_ref();
     let batch = each.and_then(|each| Batch::find(each, handler, errors));

@@ -14,6 +14,7 @@ use crate::handler::{Handler, Transaction};
 use crate::types;
 
 mod body;
+mod consumer;
 mod effects;
 mod ending;
 mod instrument;
@@ -83,6 +84,8 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     }
     let rebindings = parameters::rebindings(variables);
 
+    let consumer = consumer::constant(args, runtime);
+
     // `register` adds the handler to the program's list of handlers. `proofs` are compile-time assertions that no
     // effect (a call to an external API) can act twice.
     let key = args.key.as_ref();
@@ -125,6 +128,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         Delimiter::Brace,
         quote! {
             #publish_hint
+            #consumer
             #register
             #(#proofs)*
             let #failed = #convert;

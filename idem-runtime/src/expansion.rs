@@ -15,6 +15,7 @@
 pub mod answers;
 mod attempts;
 mod coalesce;
+mod consumer;
 #[cfg(feature = "effects")]
 pub mod effects;
 mod ended;
@@ -67,6 +68,7 @@ pub use crate::error::chain::Wrapped;
 pub use crate::error::mark::{Judge, Listed};
 pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;
+pub use crate::expansion::consumer::consumer_fault;
 pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, clone_for_run, reusable};
 pub use crate::expansion::fallbacks::refuse_constant;
 pub use crate::expansion::kept::cloner;

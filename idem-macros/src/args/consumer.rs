@@ -1,6 +1,8 @@
 //! Parses and validates the argument `consumer`, the name under which a handler's claims are stored.
 
-use syn::LitStr;
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::ToTokens;
+use syn::{Expr, ExprLit, Lit, LitStr};
 
 use crate::args::reader::Reader;
 
@@ -8,15 +10,34 @@ use crate::args::reader::Reader;
 /// test checks that the two constants are equal.
 const MAX_CONSUMER_BYTES: usize = 255;
 
-/// Reads the value of `consumer`. Reports an error and returns `None` unless it is a string that is not empty, is not
-/// too long, and has no whitespace or control characters.
-pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<LitStr> {
-    // If the value is not a string, the error gives this reason, and suggests `"billing"`.
-    let name = reader.string(
-        "the consumer is a name in quotes, because claims are stored under it",
-        |_| "billing".to_owned(),
-    )?;
+/// The value of `consumer`.
+pub(crate) enum Consumer {
+    Quoted(LitStr),
+    /// Anything else. `check/consumer.rs` only lets a constant pass.
+    Bare(Expr),
+}
 
+/// Prints the name as a constant expression. For a bare one, that is the constant which `render/consumer.rs` declares.
+impl ToTokens for Consumer {
+    fn to_tokens(&self, tokens: &mut TokenStream) {
+        match self {
+            Self::Quoted(name) => name.to_tokens(tokens),
+            Self::Bare(_) => Ident::new("__CONSUMER", Span::call_site()).to_tokens(tokens),
+        }
+    }
+}
+
+pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<Consumer> {
+    match reader.literal()? {
+        Expr::Lit(ExprLit {
+            lit: Lit::Str(name), ..
+        }) => validated(name, reader).map(Consumer::Quoted),
+        other => Some(Consumer::Bare(other)),
+    }
+}
+
+/// Reports an error and returns `None` if the name is empty, is too long, or has whitespace or control characters.
+fn validated(name: LitStr, reader: &mut Reader<'_, '_>) -> Option<LitStr> {
     let text = name.value();
     let fault = if text.is_empty() {
         "the consumer's name is empty, and handlers with the same name share their claims; give this one its own, as in `consumer = \"billing\"`".to_owned()

@@ -33,6 +33,24 @@ pub(super) fn consequence_of_new_key(args: &Args) -> &'static str {
     }
 }
 
+/// Returns the arguments `key` and `business_key` with one more part in front, for the user to paste.
+pub(super) fn key_with(part: &str, args: &Args) -> String {
+    let mut arguments = Vec::new();
+    for (argument, written) in &args.texts {
+        if let Some((_, key)) = args.keys().find(|(name, _)| name == argument) {
+            let tuple = match key {
+                Expr::Tuple(_) => written.replacen('(', &format!("({part}, "), 1),
+                _ => format!("({part}, {written})"),
+            };
+            arguments.push(format!("{argument} = {tuple:?}"));
+        }
+    }
+    if arguments.is_empty() {
+        return format!("key = \"({part}, event.id)\"");
+    }
+    arguments.join(", ")
+}
+
 /// Reports the expression if it is a template, or else the templates among the parts of a tuple.
 fn refuse(argument: &str, expression: &Expr, signs: &[&str], consequence: &str, errors: &mut Errors) {
     if let Expr::Tuple(tuple) = expression {
@@ -113,7 +131,7 @@ impl Chain {
 }
 
 /// Prints an expression as its author would write it.
-fn code(expression: &Expr) -> String {
+pub(super) fn code(expression: &Expr) -> String {
     let code = text(expression).replace(" . ", ".").replace(" ()", "()");
     code.replace("{ ", "{").replace(" }", "}")
 }

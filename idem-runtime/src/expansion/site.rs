@@ -64,7 +64,7 @@ pub struct Site {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __site {
-    ($consumer:literal, $name:literal) => {{
+    ($consumer:expr, $name:literal) => {{
         static SITE: $crate::expansion::Site =
             $crate::expansion::Site::new($consumer, $name, $crate::expansion::file!(), $crate::expansion::line!());
         &SITE

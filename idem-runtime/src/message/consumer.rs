@@ -31,16 +31,42 @@ pub enum InvalidConsumer {
 }
 
 /// Checks that a consumer's name is not empty, not too long, and free of whitespace and control characters.
-pub(crate) fn check(consumer: &str) -> Result<(), InvalidConsumer> {
+pub(crate) const fn check(consumer: &str) -> Result<(), InvalidConsumer> {
     if consumer.is_empty() {
         return Err(InvalidConsumer::Empty);
     }
     if consumer.len() > MAX_CONSUMER_BYTES {
         return Err(InvalidConsumer::TooLong { bytes: consumer.len() });
     }
-    match consumer.chars().find(|c| c.is_whitespace() || c.is_control()) {
-        Some(found) => Err(InvalidConsumer::Character { found }),
-        None => Ok(()),
+
+    let mut rest = consumer.as_bytes();
+    while let Some((found, after)) = split_first_char(rest) {
+        if found.is_whitespace() || found.is_control() {
+            return Err(InvalidConsumer::Character { found });
+        }
+        rest = after;
+    }
+    Ok(())
+}
+
+/// Decodes the first character of valid UTF-8, since `str::chars` cannot be used in a constant.
+const fn split_first_char(text: &[u8]) -> Option<(char, &[u8])> {
+    let Some((&first, mut rest)) = text.split_first() else {
+        return None;
+    };
+    if first.is_ascii() {
+        return Some((first as char, rest));
+    }
+
+    // The first byte's leading ones give the length, and each continuation byte adds six bits.
+    let mut code = (first & (0x7f >> first.leading_ones())) as u32;
+    while let [next @ 0x80..=0xbf, after @ ..] = rest {
+        code = code << 6 | (*next & 0x3f) as u32;
+        rest = after;
+    }
+    match char::from_u32(code) {
+        Some(found) => Some((found, rest)),
+        None => None,
     }
 }
 
@@ -60,6 +86,14 @@ mod tests {
         );
         for found in [' ', '\n', '\0', '\u{a0}'] {
             assert_eq!(check(&format!("a{found}b")), Err(InvalidConsumer::Character { found }));
+        }
+    }
+
+    #[test]
+    fn every_character_is_decoded() {
+        for character in '\0'..=char::MAX {
+            let text = format!("{character}é");
+            assert_eq!(split_first_char(text.as_bytes()), Some((character, "é".as_bytes())));
         }
     }
 }

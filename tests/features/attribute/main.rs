@@ -6,6 +6,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod constants;
 mod dates;
 mod fits;
 mod getters;
@@ -36,6 +37,15 @@ async fn count(conn: &mut PgConnection) -> sqlx::Result<i64> {
 /// Returns the counter as other connections see it.
 async fn committed(pool: &PgPool) -> i64 {
     count(&mut pool.acquire().await.unwrap()).await.unwrap()
+}
+
+/// Prints all that the attribute has registered for this function, except for its name and its place.
+fn declaration(function: &str) -> String {
+    let mut handlers = idem::retention::handlers();
+    let mut handler = handlers.find(|handler| handler.name == function).unwrap().clone();
+    handler.name = "";
+    handler.line = 0;
+    format!("{handler:?}")
 }
 
 /// Reads and then writes, so concurrent calls lose updates unless a lock keeps them apart.
