@@ -3,7 +3,7 @@
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{AttrStyle, FnArg, ItemFn, ReturnType, Type, parse_quote};
+use syn::{AttrStyle, Attribute, FnArg, ItemFn, ReturnType, Type, parse_quote};
 
 use crate::args::{Args, ArgumentSpans};
 use crate::check::batch::Batch;
@@ -49,16 +49,7 @@ struct DeliveryPrinter<'a> {
 pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args, batch: Option<&Batch>) -> TokenStream {
     // The caller no longer passes the transaction, so remove the lifetimes that only that parameter uses.
     let item = &lifetimes::remove_for_parameter(&handler.item, transaction.index);
-    let attrs = item.attrs.iter().map(|attribute| {
-        // syn also lists the inner attributes (`#![..]`) here. Print them as outer ones, since they now precede the
-        // function.
-        let mut attribute = attribute.clone();
-        attribute.style = AttrStyle::Outer;
-        if !args.has("pool") {
-            instrument::skip(&mut attribute, &signature::source_name(transaction));
-        }
-        attribute
-    });
+    let attrs = attributes(handler, transaction, args);
     let unit = Type::Verbatim(quote!(()));
     let result = match &item.sig.output {
         ReturnType::Type(_, result) => result,
@@ -144,6 +135,28 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     );
     block.set_span(item.block.brace_token.span.join());
     quote!(#(#attrs)* #lints #vis #outer #block)
+}
+
+/// Returns the attributes of the expanded function.
+fn attributes(handler: &Handler, transaction: &Transaction, args: &Args) -> Vec<Attribute> {
+    // Callers do not pass an effect's parameter, and with `pool`, they pass nothing for the transaction.
+    let name = signature::source_name(transaction);
+    let effects = handler.effects.iter();
+    let bindings = effects.flat_map(|effect| types::bindings(&effect.parameter.pat));
+    let mut removed: Vec<&Ident> = bindings.map(|binding| &binding.ident).collect();
+    let mut source = Some(&name);
+    if args.has("pool") {
+        removed.extend(source.take());
+    }
+
+    let mut attrs = handler.item.attrs.clone();
+    for attribute in &mut attrs {
+        // syn also lists the inner attributes (`#![..]`) here. Print them as outer ones, since they now precede the
+        // function.
+        attribute.style = AttrStyle::Outer;
+        instrument::fit(attribute, source, &removed);
+    }
+    attrs
 }
 
 /// Generates the statements that encode the message's key, run the delivery, and return the outcome.

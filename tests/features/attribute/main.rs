@@ -14,6 +14,7 @@ mod logs;
 mod own_names;
 mod parameters;
 mod pool_errors;
+mod service_structs;
 mod sources;
 mod workers;
 

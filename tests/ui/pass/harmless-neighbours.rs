@@ -158,6 +158,16 @@ async fn optional_key(_: &mut PgConnection, id: Option<i64>, order: i64) -> sqlx
     Ok(())
 }
 
+#[idempotent(key = "id", consumer = "skipped_effect")]
+#[tracing::instrument(skip(tx, charge))]
+async fn skipped_effect(
+    tx: &mut PgConnection,
+    id: u64,
+    #[effect(via = idem_ui_tests::STRIPE, call = idem_ui_tests::pay(key, id))] charge: u64,
+) -> sqlx::Result<()> {
+    update(tx).await
+}
+
 enum Outcome<T> {
     Processed(T),
     Rejected,
