@@ -2,11 +2,12 @@
 
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
-use syn::{Expr, FnArg, Item, Macro, PatType, Token};
+use syn::{Expr, ExprMethodCall, FnArg, Item, Macro, PatType, Token};
 
 use crate::args::Args;
 use crate::check::names::{Misuse, Names};
 use crate::check::scope::Scope;
+use crate::check::state::reads_gauge;
 use crate::errors::Errors;
 use crate::handler::Handler;
 use crate::types::{bindings, is_pool, text};
@@ -93,6 +94,13 @@ impl Visit<'_> for PoolUseReporter<'_> {
             expression,
             "this takes a second connection from the handler's pool: its writes survive a rollback and are repeated on redelivery, and it may wait for the connection that the handler holds; use the transaction parameter, or permit the pool for reads with `allow_pool` in `#[idempotent(..)]`",
         );
+    }
+
+    fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
+        let is_harmless = reads_gauge(call) && text(owner(&call.receiver)) == self.pool;
+        if !is_harmless {
+            visit::visit_expr_method_call(self, call);
+        }
     }
 
     fn visit_macro(&mut self, call: &Macro) {

@@ -27,11 +27,13 @@ const OF_SQLX: [&str; 4] = ["execute", "fetch_all", "fetch_one", "fetch_optional
 const OF_SEA_ORM: [&str; 5] = ["delete", "exec", "insert", "save", "update"];
 
 /// The methods of a pool that take no connection.
-const GAUGES: [&str; 5] = [
+const GAUGES: [&str; 7] = [
+    "close_event",
     "connect_options",
     "get_database_backend",
     "is_closed",
     "num_idle",
+    "options",
     "size",
 ];
 
@@ -192,6 +194,11 @@ impl Finder {
     }
 }
 
+/// Whether the call only asks a pool about itself, as `self.pool.size()` does.
+pub(super) fn reads_gauge(call: &ExprMethodCall) -> bool {
+    GAUGES.iter().any(|name| call.method == name) && call.args.is_empty()
+}
+
 /// Whether this calls `Inbox::new` or `Queue::new`.
 fn creates_inbox(call: &ExprCall) -> bool {
     let Expr::Path(function) = &*call.func else {
@@ -275,7 +282,7 @@ impl Visit<'_> for Finder {
         if call.method == "bind" && call.attrs.is_empty() {
             return self.visit_expr(&call.receiver);
         }
-        if GAUGES.iter().any(|name| call.method == name) {
+        if reads_gauge(call) {
             return;
         }
         let name = call.method.to_string();

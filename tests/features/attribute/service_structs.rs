@@ -1,5 +1,7 @@
 //! The methods of a struct that holds the pool, and the helpers that they call.
 
+use std::assert_matches;
+
 use idem::idempotent;
 use sqlx::{PgConnection, PgPool};
 
@@ -23,5 +25,23 @@ async fn p11_instrument_may_skip_a_transaction_that_callers_do_not_pass() {
     let billing = Billing { pool };
     assert!(billing.instrumented(1).await.unwrap().is_processed());
     assert!(billing.instrumented(1).await.unwrap().is_duplicate());
+    assert_eq!(committed(&billing.pool).await, 1);
+}
+
+impl Billing {
+    #[idempotent(key = "id", consumer = "structs.gauges", pool = "self.pool")]
+    async fn spare_connections(&self, tx: &mut PgConnection, id: u32) -> sqlx::Result<u32> {
+        tracing::debug!(idle = self.pool.num_idle(), is_closed = self.pool.is_closed());
+        increment(tx).await?;
+        Ok(self.pool.options().get_max_connections() - self.pool.size())
+    }
+}
+
+#[tokio::test]
+async fn p10_a_body_may_ask_its_pool_for_its_size() {
+    let (_fixture, pool) = database().await;
+    let billing = Billing { pool };
+    let spare = billing.spare_connections(1).await.unwrap().value();
+    assert_matches!(spare, Some(..10));
     assert_eq!(committed(&billing.pool).await, 1);
 }
