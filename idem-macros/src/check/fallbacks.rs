@@ -77,7 +77,7 @@ fn last_words(key: &Expr) -> Vec<String> {
 }
 
 /// Returns the parts of a tuple that are no constants.
-fn varying_parts(key: &Expr) -> Vec<&Expr> {
+pub(super) fn varying_parts(key: &Expr) -> Vec<&Expr> {
     match key {
         Expr::Tuple(tuple) => tuple.elems.iter().filter(|part| constant(part).is_none()).collect(),
         _ => vec![key],

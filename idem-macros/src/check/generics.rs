@@ -7,7 +7,7 @@ use syn::{Expr, ExprCall, ExprField, ExprMethodCall, ExprPath, FnArg, Ident, Mac
 
 use crate::args::Args;
 use crate::check::batch::Batch;
-use crate::check::fallbacks::{CONVERSIONS, unwrapped};
+use crate::check::fallbacks::{CONVERSIONS, unwrapped, varying_parts};
 use crate::check::mentions::is_mentioned;
 use crate::check::templates::consequence_of_new_key;
 use crate::errors::Errors;
@@ -27,7 +27,7 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             variables: &variables,
             ids: Vec::new(),
             typed: Vec::new(),
-            has_other_id: false,
+            has_other_id: ends_in_other_value(expression, &variables),
             has_kind: false,
             type_name: None,
         };
@@ -52,6 +52,15 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             ));
         }
     }
+}
+
+/// Whether the last part of a tuple, where the id usually stands, is neither a constant nor taken from a generic variable.
+fn ends_in_other_value(key: &Expr, variables: &[Variable]) -> bool {
+    let Expr::Tuple(_) = unwrapped(key) else {
+        return false;
+    };
+    let last = varying_parts(unwrapped(key)).pop();
+    last.is_some_and(|last| !variables.iter().any(|variable| is_mentioned(last, &variable.name)))
 }
 
 /// A variable whose type each caller chooses.
@@ -117,7 +126,7 @@ struct Uses<'a> {
     ids: Vec<(&'a Variable, Ident)>,
     /// The names of those whose type is part of the key.
     typed: Vec<&'a Ident>,
-    /// Whether the key has an `id` that is not theirs, as in `(client.tenant(), event.id)`.
+    /// Whether the key has an id that is not theirs, as in `(client.tenant(), event.id)`.
     has_other_id: bool,
     /// Whether the key has a variable that names the type, as in `(kind, entry.id())`.
     has_kind: bool,
@@ -184,7 +193,9 @@ impl Visit<'_> for Uses<'_> {
     }
 
     fn visit_expr_field(&mut self, field: &ExprField) {
-        self.has_other_id |= text(&field.member) == "id";
+        let name = text(&field.member);
+        let is_of_self = text(&field.base) == "self";
+        self.has_other_id |= name == "id" || name.ends_with("_id") && !is_of_self;
         visit::visit_expr_field(self, field);
     }
 

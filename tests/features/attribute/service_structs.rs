@@ -45,3 +45,32 @@ async fn p10_a_body_may_ask_its_pool_for_its_size() {
     assert_matches!(spare, Some(..10));
     assert_eq!(committed(&billing.pool).await, 1);
 }
+
+trait Context {
+    fn tenant(&self) -> &str;
+}
+
+impl Context for &str {
+    fn tenant(&self) -> &str {
+        self
+    }
+}
+
+struct Event {
+    event_id: u32,
+}
+
+#[idempotent(key = "(ctx.tenant(), event.event_id)", consumer = "structs.context")]
+async fn in_context(tx: &mut PgConnection, ctx: &impl Context, event: &Event) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+#[tokio::test]
+async fn p11_a_generic_context_may_give_the_key_its_tenant() {
+    let (_fixture, pool) = database().await;
+    let event = Event { event_id: 1 };
+    assert!(in_context(&pool, &"north", &event).await.unwrap().is_processed());
+    assert!(in_context(&pool, &"north", &event).await.unwrap().is_duplicate());
+    assert!(in_context(&pool, &"south", &event).await.unwrap().is_processed());
+    assert_eq!(committed(&pool).await, 2);
+}

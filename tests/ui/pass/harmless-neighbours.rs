@@ -134,6 +134,20 @@ async fn context(_: &mut PgConnection, context: &dyn Context, event: &Event) -> 
     Ok(())
 }
 
+#[idempotent(key = "(context.tenant(), reference)", consumer = "context_first")]
+async fn context_first(_: &mut PgConnection, context: &impl Context, reference: &str) -> sqlx::Result<()> {
+    Ok(())
+}
+
+struct Envelope {
+    message_id: u64,
+}
+
+#[idempotent(key = "(envelope.message_id, context.tenant())", consumer = "context_last")]
+async fn context_last<C: Context>(_: &mut PgConnection, context: &C, envelope: &Envelope) -> sqlx::Result<()> {
+    Ok(())
+}
+
 #[idempotent(key = "prefix.to_owned() + id", consumer = "joined")]
 async fn joined(_: &mut PgConnection, prefix: &str, id: &str) -> sqlx::Result<()> {
     Ok(())
