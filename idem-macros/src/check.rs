@@ -4,6 +4,7 @@ use crate::args::Args;
 use crate::errors::Errors;
 use crate::handler::Handler;
 
+mod aliases;
 mod arrival;
 pub(crate) mod batch;
 pub(crate) mod captures;

@@ -5,6 +5,7 @@ use syn::visit::{self, Visit};
 use syn::{Block, Expr, ExprIf, ExprMatch, ExprMethodCall, FnArg, Ident, Item, Local, Pat, Stmt};
 
 use crate::args::Args;
+use crate::check::aliases::{Aliases, UNWRAPPING, only_name};
 use crate::check::mentions::is_mentioned;
 use crate::errors::Errors;
 use crate::handler::Handler;
@@ -16,16 +17,6 @@ const OF_MUTEXES: [&str; 5] = ["lock", "lock_owned", "lock_arc", "try_lock", "tr
 /// The methods of read-write locks. Those of files and sockets have the same names, but take arguments.
 const OF_READ_WRITE_LOCKS: [&str; 5] = ["write", "write_owned", "try_write", "read", "read_owned"];
 
-/// The methods that pass on a guard from a `Result`.
-const UNWRAPPING: [&str; 6] = [
-    "unwrap",
-    "unwrap_or_else",
-    "expect",
-    "map_err",
-    "context",
-    "with_context",
-];
-
 const IF_HARMLESS: &str = "if it guards no rows, add `allow_lock` to `#[idempotent(..)]`";
 
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
@@ -33,12 +24,9 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         return;
     }
     check_moved_guards(handler, errors);
-    let Some(transaction) = &handler.transaction else {
-        return;
-    };
-    if let Some(binding) = bindings(&transaction.pattern).pop() {
+    if let Some(aliases) = Aliases::find(handler) {
         let mut finder = Finder {
-            transaction: &binding.ident,
+            aliases,
             parameters: handler.names().map(|(_, name)| name).collect(),
             names_advisory_lock: handler.item.to_token_stream().to_string().contains("PgAdvisoryLock"),
             errors,
@@ -73,7 +61,7 @@ fn check_moved_guards(handler: &Handler, errors: &mut Errors) {
 
 /// A visitor that looks for such locks in each block of the body.
 struct Finder<'a> {
-    transaction: &'a Ident,
+    aliases: Aliases,
     parameters: Vec<Ident>,
     /// Whether the handler mentions sqlx's `PgAdvisoryLock`.
     names_advisory_lock: bool,
@@ -98,7 +86,7 @@ impl Finder<'_> {
         let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
         // A call that involves the transaction locks in the database, which is what the error recommends. So may one
         // on a local variable, which could wrap the transaction.
-        if is_mentioned(call, self.transaction) {
+        if self.aliases.are_mentioned(call) {
             return false;
         }
         if is_standard_stream(&call.receiver) {
@@ -118,8 +106,9 @@ impl Finder<'_> {
             return;
         };
         let held: Vec<&Stmt> = scope.iter().take_while(|statement| !drops(statement, guard)).collect();
-        let uses = |name| held.iter().any(|statement| is_mentioned(statement, name));
-        if uses(self.transaction) && (is_exclusive(call, value) || !uses(guard)) {
+        let uses_transaction = held.iter().any(|statement| self.aliases.are_mentioned(statement));
+        let uses_guard = held.iter().any(|statement| is_mentioned(statement, guard));
+        if uses_transaction && (is_exclusive(call, value) || !uses_guard) {
             self.errors.at(&call.method, format!(
                 "this lock is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; take the lock in the caller, or lock the rows with `SELECT .. FOR UPDATE`; {IF_HARMLESS}"
             ));
@@ -160,7 +149,7 @@ impl Visit<'_> for Finder<'_> {
     fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
         let is_acquire = (call.method == "acquire" || call.method == "try_acquire") && call.args.len() == 1;
         let is_named_lock = text(&call.receiver).to_lowercase().ends_with("lock");
-        if is_acquire && (self.names_advisory_lock || is_named_lock && is_mentioned(&call.args, self.transaction)) {
+        if is_acquire && (self.names_advisory_lock || is_named_lock && self.aliases.are_mentioned(&call.args)) {
             self.errors.at(&call.method, format!(
                 "a `PgAdvisoryLock` is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; run `SELECT pg_advisory_xact_lock($1)`, whose lock lasts until the commit; {IF_HARMLESS}"
             ));
@@ -170,13 +159,6 @@ impl Visit<'_> for Finder<'_> {
 
     /// Skips nested items, which cannot see the transaction.
     fn visit_item(&mut self, _: &Item) {}
-}
-
-fn only_name(pattern: &Pat) -> Option<&Ident> {
-    match bindings(pattern)[..] {
-        [binding] => Some(&binding.ident),
-        _ => None,
-    }
 }
 
 /// Whether the call evidently keeps other deliveries out. A reader does not, and `file.write()?` is no lock's, since a lock's

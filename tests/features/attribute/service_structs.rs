@@ -74,3 +74,28 @@ async fn p11_a_generic_context_may_give_the_key_its_tenant() {
     assert!(in_context(&pool, &"south", &event).await.unwrap().is_processed());
     assert_eq!(committed(&pool).await, 2);
 }
+
+struct Counters;
+
+impl Counters {
+    async fn lock(&self, conn: &mut PgConnection, at_least: i64) -> sqlx::Result<i64> {
+        let select = sqlx::query_scalar("SELECT n FROM counter WHERE n >= $1 FOR UPDATE");
+        select.bind(at_least).fetch_one(conn).await
+    }
+}
+
+#[idempotent(key = "id", consumer = "structs.row-lock")]
+async fn with_row_lock(tx: &mut PgConnection, counters: &Counters, id: u32) -> sqlx::Result<i64> {
+    let conn = &mut *tx;
+    let before = counters.lock(conn, 0).await?;
+    increment(tx).await?;
+    Ok(before)
+}
+
+#[tokio::test]
+async fn p11_a_repository_may_lock_a_row_through_an_alias_of_the_transaction() {
+    let (_fixture, pool) = database().await;
+    let deliveries = (0..20).map(|id| with_row_lock(&pool, &Counters, id / 2));
+    futures_util::future::try_join_all(deliveries).await.unwrap();
+    assert_eq!(committed(&pool).await, 10);
+}
