@@ -211,7 +211,7 @@ pub(super) fn unwrapped(expression: &Expr) -> &Expr {
     }
 }
 
-fn only_expression(block: &Block) -> Option<&Expr> {
+pub(super) fn only_expression(block: &Block) -> Option<&Expr> {
     match block.stmts.as_slice() {
         [Stmt::Expr(expression, None)] => Some(expression),
         _ => None,

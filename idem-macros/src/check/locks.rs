@@ -2,10 +2,11 @@
 
 use quote::ToTokens as _;
 use syn::visit::{self, Visit};
-use syn::{Block, Expr, ExprIf, ExprMatch, ExprMethodCall, FnArg, Ident, Item, Local, Pat, Stmt};
+use syn::{Block, Expr, ExprCall, ExprIf, ExprMatch, ExprMethodCall, FnArg, Ident, Item, Local, Pat, Stmt};
 
 use crate::args::Args;
 use crate::check::aliases::{Aliases, UNWRAPPING, only_name};
+use crate::check::fallbacks::only_expression;
 use crate::check::mentions::is_mentioned;
 use crate::errors::Errors;
 use crate::handler::Handler;
@@ -69,11 +70,16 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// Returns the call that takes a lock, if the expression is one. Looks through `.await`, `?` and `unwrap()`.
+    /// Returns the call that takes a lock, if the expression is one. Looks through `.await`, `?`, `unwrap()` and
+    /// `timeout(..)`.
     fn lock_call<'e>(&self, expression: &'e Expr) -> Option<&'e ExprMethodCall> {
         match expression {
             Expr::Await(awaited) => self.lock_call(&awaited.base),
             Expr::Try(tried) => self.lock_call(&tried.expr),
+            Expr::Call(call) if is_timeout(call) => match call.args.last()? {
+                Expr::Async(future) => self.lock_call(only_expression(&future.block)?),
+                future => self.lock_call(future),
+            },
             Expr::MethodCall(call) if self.takes_lock(call) => Some(call),
             Expr::MethodCall(call) if UNWRAPPING.iter().any(|name| call.method == name) => {
                 self.lock_call(&call.receiver)
@@ -165,9 +171,18 @@ impl Visit<'_> for Finder<'_> {
 /// error holds its guard. A bare `document.write()` may be either.
 fn is_exclusive(call: &ExprMethodCall, whole: &Expr) -> bool {
     let method = call.method.to_string();
-    let is_fallible_write = method == "write" && matches!(whole, Expr::Try(_)) && !text(whole).contains("map_err");
+    let is_fallible = matches!(whole, Expr::Try(tried) if !awaits_timeout(&tried.expr));
+    let is_fallible_write = method == "write" && is_fallible && !text(whole).contains("map_err");
     let is_plain_write = method == "write" && matches!(whole, Expr::MethodCall(last) if last.method == "write");
     !method.starts_with("read") && !is_fallible_write && !is_plain_write
+}
+
+fn is_timeout(call: &ExprCall) -> bool {
+    matches!(text(&call.func).rsplit("::").next(), Some("timeout" | "timeout_at"))
+}
+
+fn awaits_timeout(expression: &Expr) -> bool {
+    matches!(expression, Expr::Await(awaited) if matches!(&*awaited.base, Expr::Call(call) if is_timeout(call)))
 }
 
 fn is_standard_stream(receiver: &Expr) -> bool {
