@@ -90,12 +90,14 @@ struct Chain {
 }
 
 impl Chain {
-    /// Nobody puts braces around an operand of real arithmetic. Without them, only values with the same sign between them
-    /// are taken for a template, because `a * 1000 + b` is a sound key.
+    /// Nobody puts braces around an operand of real arithmetic. Without them, only values with the same sign between them,
+    /// or with nothing but separators, are taken for a template, because `a * 1000 + b` is a sound key.
     fn is_template(&self, signs: &[&str]) -> bool {
         let is_only = |sign: &&str| self.operators.iter().all(|operator| text(operator) == *sign);
         let has_one_sign = signs.iter().any(is_only);
-        self.parts.len() > 1 && (self.has_braces || has_one_sign && !self.has_other_operand)
+        let is_separator = |operator| SEPARATORS.contains(&text(operator).as_str());
+        let is_joined = has_one_sign || self.operators.iter().all(is_separator);
+        self.parts.len() > 1 && (self.has_braces || is_joined && !self.has_other_operand)
     }
 
     fn add(&mut self, expression: &Expr) {
