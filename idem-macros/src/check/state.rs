@@ -8,13 +8,13 @@
 use std::collections::HashMap;
 
 use proc_macro2::{Span, TokenStream, TokenTree};
-use quote::ToTokens;
+use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned as _;
 use syn::visit::{self, Visit};
 use syn::{
     Attribute, Block, Expr, ExprAwait, ExprCall, ExprMethodCall, FnArg, Item, Local, Macro, Member, Pat, PatIdent,
-    Stmt, Token,
+    Stmt, Token, UnOp,
 };
 
 use crate::handler::{Effect, Handler, Transaction};
@@ -99,6 +99,9 @@ struct Finder {
     /// The names that still refer to parameters at this point in the body. The value is `true` if the parameter's type
     /// is SeaORM's pool.
     names: HashMap<String, bool>,
+    /// The variables that a `let` has taken out of a parameter, each with the field that it stands for: `self.pool` for
+    /// the `pool` in `let Self { pool, .. } = self`.
+    fields: HashMap<String, TokenStream>,
     /// The name of the transaction parameter.
     transaction: Option<String>,
     /// Whether the current statement has an attribute, which may remove it from the build.
@@ -142,6 +145,46 @@ impl Finder {
         }
     }
 
+    /// If the expression is one of [`fields`](Self::fields) or a part of one, returns it as a field of its parameter.
+    fn taken_field(&self, expression: &Expr) -> Option<TokenStream> {
+        match expression {
+            Expr::Path(path) if path.attrs.is_empty() => self.fields.get(&path.path.get_ident()?.to_string()).cloned(),
+            Expr::Field(field) if field.attrs.is_empty() => {
+                let base = self.taken_field(&field.base)?;
+                let member = &field.member;
+                Some(quote!(#base.#member))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the parameter or the field that a `let` matches its pattern against, without any `&` and `*`.
+    fn matched_place(&self, value: &Expr) -> Option<TokenStream> {
+        match value {
+            Expr::Reference(reference) => self.matched_place(&reference.expr),
+            Expr::Unary(unary) if matches!(unary.op, UnOp::Deref(_)) => self.matched_place(&unary.expr),
+            _ if self.place(value).is_some() => Some(value.to_token_stream()),
+            _ => self.taken_field(value),
+        }
+    }
+
+    /// Tracks the variables of a struct's pattern that matches `place`. A longer path may name an enum's variant, whose
+    /// fields the expansion could not reach.
+    fn take_fields(&mut self, pattern: &Pat, place: &TokenStream) {
+        let Pat::Struct(pattern) = pattern else { return };
+        if pattern.path.segments.len() > 1 {
+            return;
+        }
+        for field in pattern.fields.iter().filter(|field| field.attrs.is_empty()) {
+            let member = &field.member;
+            let place = quote!(#place.#member);
+            match &*field.pat {
+                Pat::Ident(binding) => drop(self.fields.insert(binding.ident.to_string(), place)),
+                inner => self.take_fields(inner, &place),
+            }
+        }
+    }
+
     /// Whether the syntax alone shows that a call's argument is a pool, as in `query.execute(state.pool())`. For a
     /// parameter or one of its fields (a `place`), the expansion asks the type checker instead, but it cannot do that
     /// for other expressions.
@@ -155,6 +198,7 @@ impl Finder {
             Expr::Reference(reference) => {
                 reference.mutability.is_none()
                     && self.place(&reference.expr).is_none()
+                    && self.taken_field(&reference.expr).is_none()
                     && is_of(&OF_SQLX)
                     && is_query(&call.receiver)
             }
@@ -187,7 +231,10 @@ impl Finder {
             let is_used = matches!(tokens.peek(), Some(TokenTree::Punct(next)) if next.as_char() == '.');
             match token {
                 TokenTree::Group(group) => self.forget(group.stream()),
-                TokenTree::Ident(name) if !is_used && name != "self" => drop(self.names.remove(&name.to_string())),
+                TokenTree::Ident(name) if !is_used && name != "self" => {
+                    self.names.remove(&name.to_string());
+                    self.fields.remove(&name.to_string());
+                }
                 _ => {}
             }
         }
@@ -230,6 +277,10 @@ impl Visit<'_> for Finder {
     /// Visits an expression in the handler's body. Records a parameter or one of its fields as a possible pool, and
     /// records the parameters that are passed on by value.
     fn visit_expr(&mut self, expression: &Expr) {
+        if let Some(field) = self.taken_field(expression) {
+            return self.report(Suspect::Place(field, expression.span()));
+        }
+
         // `place` returns `Some` for a parameter or one of its fields, with `true` if its declared type is a pool.
         let Some(is_evident) = self.place(expression) else {
             // This is some other expression, so search inside it.
@@ -244,9 +295,11 @@ impl Visit<'_> for Finder {
                 | Expr::If(_)
                 | Expr::Macro(_)
                 | Expr::Match(_) => {
-                    let outside = self.names.clone();
+                    let names = self.names.clone();
+                    let fields = self.fields.clone();
                     visit::visit_expr(self, expression);
-                    self.names = outside;
+                    self.names = names;
+                    self.fields = fields;
                 }
                 _ => visit::visit_expr(self, expression),
             }
@@ -336,6 +389,13 @@ impl Visit<'_> for Finder {
         }
     }
 
+    /// Forgets the fields that were taken in the block when it ends.
+    fn visit_block(&mut self, block: &Block) {
+        let outside = self.fields.clone();
+        visit::visit_block(self, block);
+        self.fields = outside;
+    }
+
     fn visit_stmt(&mut self, statement: &Stmt) {
         let outside = self.is_under_attribute;
         visit::visit_stmt(self, statement);
@@ -358,7 +418,16 @@ impl Visit<'_> for Finder {
                 self.consume([&*init.expr]);
             }
         }
+
+        // A pattern with an `else` matches an enum.
+        let init = local.init.as_ref().filter(|init| init.diverge.is_none());
+        let place = init.and_then(|init| self.matched_place(&init.expr));
         self.visit_pat(&local.pat);
+        if let Some(place) = place
+            && !self.is_under_attribute
+        {
+            self.take_fields(&local.pat, &place);
+        }
     }
 
     fn visit_pat_ident(&mut self, binding: &PatIdent) {
