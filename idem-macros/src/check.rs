@@ -18,6 +18,7 @@ pub(crate) mod isolation;
 mod locks;
 mod mentions;
 mod names;
+mod nested;
 mod pool;
 mod randomness;
 mod received;
@@ -68,6 +69,7 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     // Another error may explain what seems wrong with the body.
     if errors.is_empty() && !handler.has_unparsed_body() {
         unused::check(handler, errors);
+        nested::check(handler, errors);
         locks::check(args, handler, errors);
         isolation::check(args, handler, errors);
     }

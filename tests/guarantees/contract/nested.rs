@@ -95,6 +95,7 @@ async fn with_savepoints(tx: &mut Transaction<'_, Db>, message: &str) -> Result<
             .await
             .is_err()
     );
+    drop(failed);
     Ok(9)
 }
 

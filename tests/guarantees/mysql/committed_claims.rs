@@ -224,7 +224,12 @@ async fn p3_a_claim_that_is_committed_inside_a_savepoint_or_an_inner_handler_is_
     #[idempotent(key = "way", consumer = "nested-procedures")]
     async fn nests(#[tx] tx: &mut Conn, way: &str) -> Result<(), Fail> {
         match way {
-            "begin" => Ok(run(&mut *tx.begin().await?, CALL).await?),
+            "begin" => {
+                let mut nested = tx.begin().await?;
+                run(&mut nested, CALL).await?;
+                drop(nested);
+                Ok(())
+            }
             "savepoint" => idem::savepoint(tx, async |tx: &mut Conn| Ok(run(tx, CALL).await?)).await,
             _ => runs(tx, way, CALL).await.map(drop),
         }

@@ -87,15 +87,20 @@ async fn p4_a_delivery_fails_if_its_handler_ends_or_aborts_the_transaction() {
     assert_eq!(world.names().await, [""; 0]);
 }
 
+/// Writes in a nested transaction, and drops that without a commit.
+async fn add_and_drop(nested: impl ConnectionTrait, name: &str) -> Result<(), DbErr> {
+    add(&nested, name).await.map(drop)
+}
+
 #[idempotent(key = "id", consumer = "proof")]
 async fn with_savepoints(#[tx] tx: &mut Connection, id: &str) -> Result<(), DbErr> {
     let db = Orm::new(tx);
     let kept = db.begin().await?;
     add(&kept, id).await?;
     kept.commit().await?;
-    add(&db.begin().await?, "dropped").await?;
+    add_and_drop(db.begin().await?, "dropped").await?;
     add(&db, "after").await?;
-    add(&db.begin().await?, "dropped last").await.map(drop)
+    add_and_drop(db.begin().await?, "dropped last").await
 }
 
 /// The kit cancels the delivery at each `await`, kills its connection, and refuses each write.
@@ -115,7 +120,7 @@ async fn p1_p3_p5_a_handler_with_savepoints_passes_fault_injection() {
 async fn in_a_group(#[tx] tx: &mut Connection, id: &str) -> Result<(), DbErr> {
     let db = Orm::new(tx);
     add(&db, id).await?;
-    add(&db.begin().await?, "dropped").await?;
+    add_and_drop(db.begin().await?, "dropped").await?;
     if id == "bad" {
         return Err(DbErr::Custom("no".into()));
     }
