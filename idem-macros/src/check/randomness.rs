@@ -34,22 +34,47 @@ const RANDOM_IN: [(&str, &str); 6] = [
 ];
 
 pub(super) fn check(args: &Args, errors: &mut Errors) {
-    let again = "a redelivery is not recognised, and is applied again";
-    let mut subjects: Vec<_> = args.keys().map(|(argument, key)| (argument, key, again)).collect();
-    subjects.extend(args.version.iter().map(|version| ("version", version, again)));
-    if let Some(fingerprint) = &args.fingerprint {
-        subjects.push(("fingerprint", fingerprint, "a redelivery fails as a different message"));
-    }
+    let mut subjects: Vec<_> = args.keys().collect();
+    subjects.extend(args.version.iter().map(|version| ("version", version)));
+    subjects.extend(args.fingerprint.iter().map(|content| ("fingerprint", content)));
 
-    for (argument, expression, consequence) in subjects {
+    for (argument, expression) in subjects {
         let mut sources = Sources::default();
         sources.visit_expr(expression);
         let Some(source) = sources.first.map(text) else {
             continue;
         };
+        let explanation = explanation(argument, &source);
         errors.at(expression, format!(
-            "`{source}` makes `{argument}` differ in each delivery, so {consequence}; take it from the message, and handle messages that lack it before you call the handler; an earlier message keeps its claim if it gets the same value as before, and otherwise counts as new"
+            "`{source}` makes `{argument}` {explanation}; an earlier message keeps its claim if it gets the same value as before, and otherwise counts as new"
         ));
+    }
+}
+
+/// Says what the `source` does to the argument, and what to do instead.
+fn explanation(argument: &str, source: &str) -> &'static str {
+    let name = source.rsplit("::").next().unwrap_or(source);
+    // Functions such as `now_v7` read the clock too, but return an id.
+    let is_clock = name == "elapsed" || CLOCKS.contains(&name) && !name.starts_with("now_v");
+    match argument {
+        "key" if is_clock => {
+            "depend on when the handler runs, so a later redelivery is not recognised, and is applied again; pass the message's own time or date instead"
+        }
+        "key" => {
+            "differ in each delivery, so a redelivery is not recognised, and is applied again; take the id from the message, and if one without an id is meant to run every time, generate its id in the caller"
+        }
+        "business_key" if is_clock => {
+            "depend on when the handler runs, so a retry after midnight counts as a new action, and calls its effects again; pass the message's date instead"
+        }
+        "business_key" => {
+            "differ in each delivery, so a retry counts as a new action, and calls its effects again; take it from the message, and if one without it is meant to be a new action, generate the value in the caller"
+        }
+        "version" => {
+            "differ in each delivery, so a redelivery is not recognised, and is applied again; take it from the message, and handle messages that lack it before you call the handler"
+        }
+        _ => {
+            "differ in each delivery, so a redelivery fails as a different message; take it from the message, and handle messages that lack it before you call the handler"
+        }
     }
 }
 

@@ -51,6 +51,11 @@ async fn in_a_macro(tx: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
     Ok(())
 }
 
+#[idempotent(key = "event.name", business_key = "(event.now, rand::random())", consumer = "random_action")]
+async fn random_action(tx: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
+    Ok(())
+}
+
 // Nothing below gets a message.
 
 #[idempotent(key = "Uuid::new_v5(&event.name)", consumer = "derived")]
