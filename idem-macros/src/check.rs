@@ -6,6 +6,7 @@ use crate::handler::Handler;
 
 mod aliases;
 mod arrival;
+mod async_trait;
 pub(crate) mod batch;
 pub(crate) mod captures;
 mod combinations;
@@ -63,6 +64,7 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     }
     combinations::check(args, &scope, errors);
     effects::check(args, handler, errors);
+    async_trait::check(args, handler, errors);
     received::check(args, handler, errors);
     route::check(args, handler, errors);
     windows::check(args, errors);

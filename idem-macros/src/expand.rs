@@ -61,7 +61,7 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     {
         render::handler(&handler, transaction, &args, batch.as_ref())
     } else {
-        repaired(handler.item)
+        repaired(handler)
     };
     quote!(#errors #allow_unused #function)
 }
@@ -94,13 +94,19 @@ fn with_syntax_error(item: &TokenStream) -> TokenStream {
 
 /// Prints a function that cannot be expanded, so that editors still see it. Adds a missing `async` or lifetime, so that
 /// rustc does not repeat an error that the attribute has reported.
-fn repaired(mut function: ItemFn) -> TokenStream {
+fn repaired(handler: Handler) -> TokenStream {
+    let mut function = handler.item;
     let returns_future = matches!(&function.sig.output, ReturnType::Type(_, ty)
-        if matches!(**ty, Type::ImplTrait(_)) || types::returns_boxed_future(ty));
+        if matches!(**ty, Type::ImplTrait(_)) || types::boxed_future(ty).is_some());
     if !returns_future {
         function.sig.asyncness.get_or_insert_with(Default::default);
     }
     handler::add_lifetime(&mut function.sig, types::is_transaction);
+    if let Some(async_trait) = &handler.async_trait {
+        let ItemFn { attrs, sig, block, .. } = function;
+        let method = render::async_trait::method(async_trait, sig, &quote!(#block));
+        return quote!(#(#attrs)* #method);
+    }
     quote!(#function)
 }
 

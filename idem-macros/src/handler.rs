@@ -6,14 +6,15 @@ use syn::{Attribute, Expr, FnArg, Ident, ItemFn, Pat, ReturnType, Signature, Stm
 
 use crate::errors::Errors;
 use crate::types::{
-    find_impl_trait, future_output, generic_types, is_not_a_result, last_segment, returns_boxed_future,
-    static_lifetime, text,
+    boxed_future, find_impl_trait, future_output, generic_types, is_not_a_result, last_segment, static_lifetime, text,
 };
 
+mod async_trait;
 mod effects;
 pub(crate) mod misplaced;
 mod transaction;
 
+pub(crate) use crate::handler::async_trait::AsyncTrait;
 pub(crate) use crate::handler::effects::Effect;
 pub(crate) use crate::handler::transaction::{Transaction, add_lifetime, by_cfg};
 use crate::types::bindings;
@@ -26,6 +27,8 @@ pub(crate) struct Handler {
     pub(crate) transaction: Option<Transaction>,
     /// The `#[effect]` parameters, in source order. They were removed from the signature of `item`.
     pub(crate) effects: Vec<Effect>,
+    /// Set if `#[async_trait]` had rewritten the method. `item` is then the `async fn` from before that.
+    pub(crate) async_trait: Option<AsyncTrait>,
 }
 
 /// Parses the item under the attribute. Reports an error and returns `None` if it is not a function with a body. A
@@ -77,6 +80,8 @@ fn with_unparsed_body(item: &TokenStream) -> Option<ItemFn> {
 impl Handler {
     /// Checks the function's signature, and takes its effects and its transaction parameter apart from the rest.
     pub(crate) fn new(mut item: ItemFn, errors: &mut Errors) -> Self {
+        let async_trait = async_trait::restore(&mut item);
+
         // Remove and report any further `#[idempotent]` on the function.
         let is_ours = |attribute: &mut Attribute| {
             let name = attribute.path().segments.last();
@@ -106,6 +111,7 @@ impl Handler {
             is_sound: errors.count() == errors_before,
             transaction,
             effects,
+            async_trait,
         }
     }
 
@@ -201,14 +207,13 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
     let is_async = signature.asyncness.is_some();
     // A function that returns a future gets its own advice, because adding `async` would not fix it.
     if let ReturnType::Type(_, ty) = &signature.output {
-        if !is_async && returns_boxed_future(ty) {
-            return errors.at(
-                name,
-                "`#[async_trait]` rewrote this method before `#[idempotent]` saw it; put `#[idempotent]` on a separate `async fn` and call that from the method, or use a native `async fn` in the trait",
-            );
-        }
-        if let Type::ImplTrait(future) = &**ty {
-            let output = future_output(future).map_or_else(|| "Result<(), sqlx::Error>".to_owned(), text);
+        let bounds = match &**ty {
+            Type::ImplTrait(future) => Some(&future.bounds),
+            _ if is_async => None,
+            _ => boxed_future(ty).map(|future| &future.bounds),
+        };
+        if let Some(bounds) = bounds {
+            let output = future_output(bounds).map_or_else(|| "Result<(), sqlx::Error>".to_owned(), text);
             let text = format!(
                 "a handler is an `async fn`, whose body runs in the transaction; write `async fn {name}(..) -> {output}`"
             );

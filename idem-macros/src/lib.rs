@@ -58,7 +58,8 @@ mod types;
 ///
 /// For callers, the transaction parameter becomes an `impl Source` (pass `&pool`, `&mut connection` or
 /// `&mut transaction`), and the result becomes `Result<Outcome<T>, E>`. On `Ok`, acknowledge the message. On `Err`, do
-/// not: the broker redelivers it.
+/// not: the broker redelivers it. Under `#[async_trait]`, the transaction parameter keeps its declared type, unless
+/// `pool` removes it.
 ///
 /// An expression may be quoted or bare. A tuple has at most 8 parts per level as a key, and 16 as a fingerprint. A
 /// parameter lives until the commit, unless the body moves it. Put `#[instrument]` below the attribute. Above
@@ -90,6 +91,7 @@ mod types;
 /// | axum's `Handler<_, _>` is not satisfied | A handler is not a route. Write `post(endpoint(&pool, handler))` for requests, or pass it to `on` for messages and webhooks. |
 /// | patterns `Replayed(_)` and `Stale` not covered | They only occur with `replay` and `version`. `_ =>` acknowledges them like a duplicate. |
 /// | method has 1 type parameter but its trait declaration has 0 | The transaction parameter is generic for callers; `pool = "self.pool"` removes it. |
+/// | method has an incompatible type for trait | Add `keep_type`, or declare the `Outcome` in the trait. |
 /// | a suggestion by rustc that replaces a whole quoted expression | To rustc a string is one token. Written bare (`key = event.id`), it points into the expression. |
 /// | expected `Postgres`, found `MySql` | The pool belongs to a different database from the handler's. |
 /// | the item is gated behind the `postgres` (`mysql`, `sqlite`) feature | Enable that feature of `idem-sqlx`. This is the first error; the others follow from it. |

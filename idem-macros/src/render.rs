@@ -13,6 +13,7 @@ use crate::check::variables::{self, Variable};
 use crate::handler::{Handler, Transaction};
 use crate::types;
 
+pub(crate) mod async_trait;
 mod body;
 mod consumer;
 mod effects;
@@ -68,7 +69,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     let runtime = &delivery.runtime;
 
     let vis = &item.vis;
-    let mut outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
+    let mut outer = signature::outer(item.sig.clone(), handler, transaction, args, batch, runtime);
     let variables = delivery.variables(handler.parameters());
     if variables.iter().any(|variable| variable.name == "self") {
         parameters::make_self_mutable(&mut outer);
@@ -134,6 +135,10 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         },
     );
     block.set_span(item.block.brace_token.span.join());
+    if let Some(async_trait) = &handler.async_trait {
+        let method = async_trait::method(async_trait, outer, &block.into_token_stream());
+        return quote!(#(#attrs)* #lints #vis #method);
+    }
     quote!(#(#attrs)* #lints #vis #outer #block)
 }
 

@@ -5,8 +5,8 @@ use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
 use syn::{
-    GenericArgument, Lifetime, LitStr, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeImplTrait,
-    TypeParamBound,
+    GenericArgument, Lifetime, LitStr, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeParamBound,
+    TypeTraitObject,
 };
 
 /// Whether the type is written like a connection or a transaction, including those that [`unsupported`] refuses.
@@ -151,19 +151,19 @@ pub(crate) fn is_not_a_result(ty: &Type) -> bool {
     }
 }
 
-/// Whether the type looks like `Pin<Box<dyn Future<..>>>`, which `#[async_trait]` makes methods return.
-pub(crate) fn returns_boxed_future(ty: &Type) -> bool {
-    last_segment(ty).is_some_and(|pin| {
-        pin.ident == "Pin"
-            && generic_types(pin)
-                .filter_map(last_segment)
-                .any(|segment| segment.ident == "Box")
-    })
+/// Returns the `dyn Future<..>` of a type that looks like `Pin<Box<dyn Future<..>>>`.
+pub(crate) fn boxed_future(ty: &Type) -> Option<&TypeTraitObject> {
+    let pin = last_segment(ty).filter(|segment| segment.ident == "Pin")?;
+    let boxed = last_segment(generic_types(pin).next()?).filter(|segment| segment.ident == "Box")?;
+    match generic_types(boxed).next()? {
+        Type::TraitObject(future) => Some(future),
+        _ => None,
+    }
 }
 
-/// Returns the `T` of `impl Future<Output = T>`.
-pub(crate) fn future_output(ty: &TypeImplTrait) -> Option<&Type> {
-    let arguments = ty.bounds.iter().find_map(|bound| match bound {
+/// Returns the `T` of the bound `Future<Output = T>`.
+pub(crate) fn future_output(bounds: &Punctuated<TypeParamBound, Token![+]>) -> Option<&Type> {
+    let arguments = bounds.iter().find_map(|bound| match bound {
         TypeParamBound::Trait(bound) => arguments(bound.path.segments.last()?),
         _ => None,
     })?;

@@ -3,7 +3,7 @@
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::visit_mut::{self, VisitMut};
-use syn::{GenericArgument, GenericParam, Ident, Item, ItemFn, Lifetime, Type, TypeReference};
+use syn::{GenericArgument, GenericParam, Ident, Item, ItemFn, Lifetime, Type, TypeReference, WherePredicate};
 
 /// Returns the function without the lifetimes that only its parameter at `index` uses.
 pub(super) fn remove_for_parameter(function: &ItemFn, index: usize) -> ItemFn {
@@ -17,6 +17,16 @@ pub(super) fn remove_for_parameter(function: &ItemFn, index: usize) -> ItemFn {
     let shared = named(quote!(#(#others)* #output));
     let mut exclusive = named(transaction.to_token_stream());
     exclusive.retain(|name| name != "static" && !shared.contains(name));
+
+    // Drop the `'a: 'async_trait` that `#[async_trait]` adds for each of them.
+    if let Some(clause) = &mut sig.generics.where_clause {
+        let is_added = |predicate: &WherePredicate| {
+            let names = named(predicate.to_token_stream());
+            matches!(&names[..], [name, bound] if exclusive.contains(name) && bound == "async_trait")
+        };
+        let predicates = std::mem::take(&mut clause.predicates).into_iter();
+        clause.predicates = predicates.filter(|predicate| !is_added(predicate)).collect();
+    }
 
     // Elide them in the body, so that rustc infers them there.
     Infer(&exclusive).visit_block_mut(block);

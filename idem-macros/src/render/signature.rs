@@ -4,11 +4,11 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote_spanned;
 use syn::spanned::Spanned;
 use syn::visit_mut::{self, VisitMut};
-use syn::{Pat, PatIdent, ReturnType, Signature, Type, parse_quote_spanned};
+use syn::{FnArg, Pat, PatIdent, ReturnType, Signature, Type, parse_quote, parse_quote_spanned};
 
 use crate::args::Args;
 use crate::check::batch::Batch;
-use crate::handler::{Effect, Transaction};
+use crate::handler::{Handler, Transaction};
 use crate::render::lifetimes;
 use crate::render::runtime_path::RuntimePath;
 use crate::types;
@@ -23,13 +23,13 @@ pub(super) fn source_name(transaction: &Transaction) -> Ident {
 }
 
 /// Rewrites the signature for callers. The transaction parameter becomes an `impl Source`, or is removed under `pool`,
-/// and the value is wrapped in an `Outcome`.
+/// and the value is wrapped in an `Outcome`. Under `#[async_trait]`, that parameter keeps its type, which is a source too.
 pub(super) fn outer(
     mut outer: Signature,
+    handler: &Handler,
     transaction: &Transaction,
     args: &Args,
     batch: Option<&Batch>,
-    effects: &[Effect],
     runtime: &RuntimePath,
 ) -> Signature {
     // With `pool`, the handler finds its own pool, so callers pass nothing for the transaction.
@@ -37,6 +37,13 @@ pub(super) fn outer(
         let inputs = std::mem::take(&mut outer.inputs).into_iter().enumerate();
         let others = inputs.filter(|(index, _)| *index != transaction.index);
         outer.inputs = others.map(|(_, input)| input).collect();
+    } else if handler.async_trait.is_some() {
+        // The trait declares this parameter and its lifetimes, and a generic one would rule out `dyn Trait`.
+        outer.generics = handler.item.sig.generics.clone();
+        if let FnArg::Typed(input) = &mut outer.inputs[transaction.index] {
+            let name = source_name(transaction);
+            *input.pat = parse_quote!(#name);
+        }
     } else {
         let span = transaction.ty.span();
         let name = source_name(transaction);
@@ -47,7 +54,7 @@ pub(super) fn outer(
         // Effects need a source that can record their calls outside the transaction.
         let source = if args.has("attempts") {
             quote_spanned!(span=> ReceivedSource)
-        } else if effects.is_empty() {
+        } else if handler.effects.is_empty() {
             quote_spanned!(span=> Source)
         } else {
             quote_spanned!(span=> effects::EffectSource)

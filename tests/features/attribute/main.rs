@@ -6,6 +6,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod async_traits;
 mod constants;
 mod dates;
 mod fits;
