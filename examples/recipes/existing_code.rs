@@ -55,6 +55,42 @@ async fn methods_with_the_pool_argument_deduplicate_without_a_transaction_from_t
     db.close_with(110).await
 }
 
+struct Event { id: String }
+
+trait EventHandler {
+    fn name(&self) -> &'static str;
+    async fn handle(&self, tx: &mut PgConnection, event: &Event) -> sqlx::Result<()>;
+}
+
+#[idempotent(key = "(handler.name(), event.id)", consumer = "handlers")]
+async fn dispatch(tx: &mut PgConnection, handler: &impl EventHandler, event: &Event) -> sqlx::Result<()> {
+    handler.handle(tx, event).await
+}
+
+struct Bonus { name: &'static str, amount: i64 }
+
+impl EventHandler for Bonus {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    async fn handle(&self, tx: &mut PgConnection, _: &Event) -> sqlx::Result<()> {
+        Accounts.add(tx, self.amount).await
+    }
+}
+
+#[tokio::test]
+async fn each_handler_behind_one_attribute_gets_an_event_once() -> anyhow::Result<()> {
+    let db = migrated().await?;
+    let handlers = [Bonus { name: "welcome", amount: 1 }, Bonus { name: "referral", amount: 10 }];
+    let event = Event { id: "evt-1".into() };
+    for handler in &handlers {
+        assert!(dispatch(&db.pool, handler, &event).await?.is_processed());
+        assert!(dispatch(&db.pool, handler, &event).await?.is_duplicate());
+    }
+    db.close_with(11).await
+}
+
 #[tokio::test]
 async fn a_claim_around_an_unchanged_handler_can_repeat_its_writes() -> anyhow::Result<()> {
     let db = migrated().await?;

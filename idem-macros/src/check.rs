@@ -11,6 +11,7 @@ pub(crate) mod batch;
 pub(crate) mod captures;
 mod combinations;
 mod consumer;
+mod dispatch;
 pub(crate) mod effects;
 mod expression;
 pub(crate) mod fallbacks;
@@ -71,6 +72,7 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     // Another error may explain what seems wrong with the body.
     if errors.is_empty() && !handler.has_unparsed_body() {
         unused::check(handler, errors);
+        dispatch::check(args, handler, errors);
         nested::check(handler, errors);
         locks::check(args, handler, errors);
         isolation::check(args, handler, errors);

@@ -83,11 +83,7 @@ impl Handler {
         let async_trait = async_trait::restore(&mut item);
 
         // Remove and report any further `#[idempotent]` on the function.
-        let is_ours = |attribute: &mut Attribute| {
-            let name = attribute.path().segments.last();
-            name.is_some_and(|name| name.ident == "idempotent")
-        };
-        for second in item.attrs.extract_if(.., is_ours) {
+        for second in item.attrs.extract_if(.., |attribute| is_idempotent(attribute)) {
             errors.at(
                 second,
                 "a handler has one `#[idempotent]`, for its one transaction; put all arguments into the first, and give a second key as `business_key`",
@@ -193,6 +189,11 @@ impl Handler {
             }
         }
     }
+}
+
+pub(crate) fn is_idempotent(attribute: &Attribute) -> bool {
+    let name = attribute.path().segments.last();
+    name.is_some_and(|name| name.ident == "idempotent")
 }
 
 /// Declares a variable of this type. It is only for a function that has an error, and so never runs.

@@ -5,7 +5,7 @@ use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
 use syn::{
-    GenericArgument, Lifetime, LitStr, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeParamBound,
+    GenericArgument, Ident, Lifetime, LitStr, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeParamBound,
     TypeTraitObject,
 };
 
@@ -112,6 +112,15 @@ pub(crate) fn is_pool(ty: &Type) -> bool {
 /// Whether the type is named like the guard of a lock.
 pub(crate) fn is_guard(ty: &Type) -> bool {
     last_segment(ty).is_some_and(|segment| segment.ident.to_string().ends_with("Guard"))
+}
+
+/// How the names of traits such as `EventHandler` end.
+pub(crate) const HANDLER_SUFFIXES: [&str; 3] = ["Handler", "Listener", "Subscriber"];
+
+/// Whether the trait is named like one that each handler of a message implements.
+pub(crate) fn is_handler_trait(name: &Ident) -> bool {
+    let name = name.to_string();
+    HANDLER_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Whether the type is SeaORM's pool, also behind references, in an `Arc`, or in an extractor.

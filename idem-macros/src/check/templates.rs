@@ -39,6 +39,7 @@ pub(super) fn key_with(part: &str, args: &Args) -> String {
     for (argument, written) in &args.texts {
         if let Some((_, key)) = args.keys().find(|(name, _)| name == argument) {
             let tuple = match key {
+                _ if written.contains(&format!("({part},")) => written.clone(),
                 Expr::Tuple(_) => written.replacen('(', &format!("({part}, "), 1),
                 _ => format!("({part}, {written})"),
             };
