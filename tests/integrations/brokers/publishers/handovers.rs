@@ -120,7 +120,8 @@ struct Standby {
 
 impl Standby {
     async fn subscribe(world: &World) -> Self {
-        let connection = lapin::Connection::connect(&Rabbit::url(), ConnectionProperties::default());
+        let url = Rabbit::url();
+        let connection = lapin::Connection::connect(&url, ConnectionProperties::default());
         let connection = connection.await.unwrap();
         let channel = connection.create_channel().await.unwrap();
         let queue = world.setup.name.as_str().into();
