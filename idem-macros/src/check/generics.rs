@@ -20,6 +20,12 @@ const OF_IDS: [&str; 5] = ["borrow", "deref", "into_iter", "to_be_bytes", "try_i
 /// The methods by which a message says what type it has.
 const KINDS: [&str; 6] = ["kind", "event_type", "message_type", "type_name", "topic", "subject"];
 
+/// The usual names of a message's own id.
+const IDS: [&str; 3] = ["id", "event_id", "message_id"];
+
+/// The usual names of what many messages share, and so is no id.
+const SCOPES: [&str; 3] = ["region", "tenant", "tenant_id"];
+
 pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, errors: &mut Errors) {
     let variables = generic_variables(handler, batch);
     for (argument, expression) in args.keys() {
@@ -27,7 +33,8 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             variables: &variables,
             ids: Vec::new(),
             typed: Vec::new(),
-            has_other_id: ends_in_other_value(expression, &variables),
+            has_other_id: false,
+            may_have_other_id: ends_in_other_value(expression, &variables),
             has_kind: false,
             type_name: None,
         };
@@ -54,13 +61,22 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
     }
 }
 
-/// Whether the last part of a tuple, where the id usually stands, is neither a constant nor taken from a generic variable.
+/// Whether the last part of a tuple, where the id usually stands, is no constant, no scope, and not taken from a generic
+/// variable.
 fn ends_in_other_value(key: &Expr, variables: &[Variable]) -> bool {
     let Expr::Tuple(_) = unwrapped(key) else {
         return false;
     };
     let last = varying_parts(unwrapped(key)).pop();
-    last.is_some_and(|last| !variables.iter().any(|variable| is_mentioned(last, &variable.name)))
+    last.is_some_and(|last| {
+        let is_scope = SCOPES.iter().any(|scope| text(last).contains(scope));
+        !is_scope && !variables.iter().any(|variable| is_mentioned(last, &variable.name))
+    })
+}
+
+/// Whether a field or a method of this name probably holds an id.
+fn is_named_like_id(name: &str) -> bool {
+    matches!(name.rsplit('_').next(), Some("id" | "key" | "uuid")) && !SCOPES.contains(&name)
 }
 
 /// A variable whose type each caller chooses.
@@ -128,6 +144,8 @@ struct Uses<'a> {
     typed: Vec<&'a Ident>,
     /// Whether the key has an id that is not theirs, as in `(client.tenant(), event.id)`.
     has_other_id: bool,
+    /// Whether the key has another value that could be the id, as in `(client.tenant(), reference)`.
+    may_have_other_id: bool,
     /// Whether the key has a variable that names the type, as in `(kind, entry.id())`.
     has_kind: bool,
     /// A function such as `type_name`, if the key calls one.
@@ -137,12 +155,17 @@ struct Uses<'a> {
 impl<'a> Uses<'a> {
     /// Returns a variable whose id is in the key without its type.
     fn untyped(&self) -> Option<&'a Variable> {
-        let ids = self
-            .ids
-            .iter()
-            .filter(|(_, method)| method == "id" || !self.has_other_id);
+        let ids = self.ids.iter().filter(|(_, method)| self.gives_id(method));
         let mut variables = ids.map(|(variable, _)| *variable);
         variables.find(|variable| !self.has_kind && !self.typed.contains(&&variable.name))
+    }
+
+    /// Whether this method of a generic variable gives the key its id, and no other part does.
+    fn gives_id(&self, method: &Ident) -> bool {
+        if self.has_other_id {
+            return method == "id";
+        }
+        is_named_like_id(&method.to_string()) || !self.may_have_other_id
     }
 
     fn variable(&self, expression: &Expr) -> Option<&'a Variable> {
@@ -195,12 +218,13 @@ impl Visit<'_> for Uses<'_> {
     fn visit_expr_field(&mut self, field: &ExprField) {
         let name = text(&field.member);
         let is_of_self = text(&field.base) == "self";
-        self.has_other_id |= name == "id" || name.ends_with("_id") && !is_of_self;
+        self.has_other_id |= IDS.contains(&name.as_str());
+        self.may_have_other_id |= is_named_like_id(&name) && !is_of_self;
         visit::visit_expr_field(self, field);
     }
 
     fn visit_expr_path(&mut self, path: &ExprPath) {
-        self.has_other_id |= path.path.is_ident("id");
+        self.has_other_id |= IDS.iter().any(|name| path.path.is_ident(name));
         self.has_kind |= KINDS.iter().any(|name| path.path.is_ident(name));
         let names: Vec<String> = path.path.segments.iter().map(|part| part.ident.to_string()).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();

@@ -49,4 +49,28 @@ async fn versioned<T: Entry>(_: &mut PgConnection, entry: &T, version: i64) -> s
     Ok(())
 }
 
+trait Stored {
+    fn event_id(&self) -> u64;
+    fn reference(&self) -> u64;
+}
+
+struct Request {
+    tenant_id: u64,
+}
+
+#[idempotent(key = "(request.tenant_id, entry.event_id())", consumer = "after_tenant")]
+async fn after_tenant(_: &mut PgConnection, request: &Request, entry: &impl Stored) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(entry.reference(), tenant)", consumer = "before_tenant")]
+async fn before_tenant(_: &mut PgConnection, tenant: &str, entry: &impl Stored) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(entry.event_id(), line)", consumer = "before_line")]
+async fn before_line(_: &mut PgConnection, line: u32, entry: &impl Stored) -> sqlx::Result<()> {
+    Ok(())
+}
+
 fn main() {}
