@@ -19,6 +19,23 @@ use crate::types::{bare, generic_types, is_handler_trait, last_segment, referent
 
 mod own_trait;
 
+/// A parameter with one of these words in its name probably holds the handler's name.
+const OF_HANDLERS: [&str; 5] = ["consumer", "handler", "listener", "name", "subscriber"];
+
+/// A parameter with only these words in its name is the same for all handlers of a message.
+const OF_MESSAGES: [&str; 10] = [
+    "event",
+    "id",
+    "message",
+    "offset",
+    "partition",
+    "sequence",
+    "source",
+    "stream",
+    "tenant",
+    "topic",
+];
+
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     if args.has("allow_shared_consumer") {
         return;
@@ -56,7 +73,7 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     let keys = key_with(&name, args);
     let consequence = consequence_of_new_key(args);
     errors.at(callee, format!(
-        "all handlers that `{callee}` stands for share this consumer, so only the first one gets each message, and the others skip it as a duplicate; give each a name that never changes, write `{keys}`, and mind that {consequence}; if each message only goes to one handler, add `allow_shared_consumer`, which keeps the claims"
+        "all handlers that `{callee}` stands for share this consumer, so only the first one gets each message, and the others skip it as a duplicate; give each a name that never changes, write `{keys}`, and mind that {consequence}; if each message only goes to one handler, or the key already names it, add `allow_shared_consumer`, which keeps the claims"
     ));
 }
 
@@ -83,13 +100,20 @@ fn only_use_of_transaction(handler: &Handler) -> Option<Call> {
     finder.found
 }
 
-/// Whether the key may tell the handlers apart. Beside the callee and its type, a further parameter that the callee does
-/// not get may hold its name, as in `(name, event.id)`.
+/// Whether the key may tell the handlers apart. Beside the callee and its type, a further parameter may hold its name, as
+/// in `(name, event.id)`.
 fn may_name_callee(key: &Expr, call: &Call, type_name: &Ident, handler: &Handler) -> bool {
     let mut used: Vec<Ident> = handler.names().map(|(_, name)| name).collect();
     used.retain(|name| is_mentioned(key, name));
-    let has_further_name = used.len() > 1 && used.iter().any(|name| !is_mentioned(&call.arguments, name));
+    let has_further_name = used.len() > 1 && used.iter().any(|name| may_hold_name(name, call));
     is_mentioned(key, &call.callee) || is_mentioned(key, type_name) || has_further_name
+}
+
+fn may_hold_name(parameter: &Ident, call: &Call) -> bool {
+    let name = parameter.to_string();
+    let is_of_handler = name.split('_').any(|word| OF_HANDLERS.contains(&word));
+    let is_of_message = name.split('_').all(|word| OF_MESSAGES.contains(&word));
+    is_of_handler || !is_of_message && !is_mentioned(&call.arguments, parameter)
 }
 
 /// Returns `Self` for `self`, the `H` of `handler: &H`, and otherwise the callee itself.

@@ -59,7 +59,21 @@ async fn half_named<S: Subscriber>(tx: &mut PgConnection, event: &Event) -> sqlx
     S::receive(tx, event).await
 }
 
+#[idempotent(key = "(tenant_id, event.id)", consumer = "scoped")]
+async fn scoped(tx: &mut PgConnection, tenant_id: u64, handler: &dyn EventHandler, event: &Event) -> sqlx::Result<()> {
+    handler.handle(tx, event).await
+}
+
 // Nothing below gets a message.
+
+trait NamedListener {
+    async fn listen(&self, tx: &mut PgConnection, name: &str, event: &Event) -> sqlx::Result<()>;
+}
+
+#[idempotent(key = "(name, event.id)", consumer = "name_passed_on")]
+async fn name_passed_on(tx: &mut PgConnection, name: &str, to: &impl NamedListener, event: &Event) -> sqlx::Result<()> {
+    to.listen(tx, name, event).await
+}
 
 #[idempotent(key = "(handler.name(), event.id)", consumer = "advised")]
 async fn advised(tx: &mut PgConnection, handler: &dyn EventHandler, event: &Event) -> sqlx::Result<()> {
