@@ -167,12 +167,22 @@ fn fault(input: &PatType) -> Option<String> {
     })
 }
 
+/// Prints a parameter without the lifetimes that `#[async_trait]` has named, which the user cannot write.
+fn as_written(input: &PatType, signature: &Signature) -> String {
+    let mut written = text(input);
+    for number in (0..signature.generics.lifetimes().count()).rev() {
+        written = written.replace(&format!("&'life{number} "), "&");
+        written = written.replace(&format!("'life{number}"), "'_");
+    }
+    written
+}
+
 /// Returns the error message for a handler without a transaction parameter.
 fn missing(signature: &Signature) -> String {
     // No type was recognized as a transaction, but the first `&mut` parameter may be an alias of one. `alias` is that
     // parameter's text, such as `db: &mut Db`.
     let alias = signature.inputs.iter().find_map(|input| match input {
-        FnArg::Typed(input) if mutable_reference(&input.ty).is_some() => Some(text(input)),
+        FnArg::Typed(input) if mutable_reference(&input.ty).is_some() => Some(as_written(input, signature)),
         _ => None,
     });
     let takes_pool = signature

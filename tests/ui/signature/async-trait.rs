@@ -60,4 +60,14 @@ fn by_hand(tx: &mut PgConnection, id: u32) -> Pin<Box<dyn Future<Output = sqlx::
     Box::pin(async { Ok(()) })
 }
 
+type Db = sqlx::PgConnection;
+
+#[async_trait]
+trait Aliased: Sync {
+    #[idempotent(key = "id", consumer = "aliased")]
+    async fn handle(&self, db: &mut Db, id: u64) -> sqlx::Result<()> {
+        Ok(())
+    }
+}
+
 fn main() {}
