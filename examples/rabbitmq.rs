@@ -25,6 +25,12 @@ use sqlx::postgres::{PgConnection, PgPoolOptions, Postgres};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
+/// How often a payment is tried if its error is not transient.
+const ATTEMPTS: u32 = 5;
+
+/// The pause after an error.
+const BACKOFF: Duration = Duration::from_secs(1);
+
 #[derive(serde::Deserialize)]
 struct Payment {
     /// The `message_id` set by the producer. The delivery tag does not work: it counts the deliveries of one channel,
@@ -58,14 +64,27 @@ async fn apply(tx: &mut PgConnection, payment: &Payment) -> Result<i64, PaymentE
         .ok_or_else(|| PaymentError::UnknownAccount(payment.account.clone()))
 }
 
-/// Ok: acknowledge. Transient error: return the message to the queue. Permanent error: send it to the dead letters.
+/// Tries again after an error that is not transient. The payment's account may be about to be created, for example.
+async fn apply_patiently(worker: &mut Worker<Postgres>, payment: &Payment) -> Result<Outcome<i64>, PaymentError> {
+    for _ in 1..ATTEMPTS {
+        match apply(&mut *worker, payment).await {
+            Err(error) if !idem::is_transient(&error) => println!("retrying {}: {error}", payment.id),
+            result => return result,
+        }
+        tokio::time::sleep(BACKOFF).await;
+    }
+    apply(worker, payment).await
+}
+
+/// Ok: acknowledge. Transient error: return the message to the queue. Any other error that outlasts the attempts: send
+/// it to the dead letters.
 async fn handle(delivery: Delivery, worker: &mut Worker<Postgres>, ack_delay: Duration) -> anyhow::Result<()> {
     let payment = match parse(&delivery) {
         Ok(payment) => payment,
         Err(error) => return dead_letter(&delivery, &error).await,
     };
     let id = &payment.id;
-    match apply(worker, &payment).await {
+    match apply_patiently(worker, &payment).await {
         Ok(outcome) => {
             match outcome {
                 Outcome::Processed(balance) => {
@@ -82,7 +101,7 @@ async fn handle(delivery: Delivery, worker: &mut Worker<Postgres>, ack_delay: Du
         Err(error) if idem::is_transient(&error) => {
             eprintln!("requeued {id}: {:#}", anyhow::Error::new(error));
             // The broker redelivers at once, so without a pause this would hammer a database that is down.
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(BACKOFF).await;
             let options = BasicNackOptions {
                 requeue: true,
                 ..BasicNackOptions::default()

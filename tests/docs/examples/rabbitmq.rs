@@ -32,6 +32,35 @@ async fn p2_p3_each_message_is_applied_once_when_the_consumer_is_killed_between_
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p18_a_payment_that_overtakes_its_account_is_retried() {
+    let stage = Stage::build().await;
+    let result = tokio::spawn(early_payment(stage.clone())).await;
+    stage.tear_down().await;
+    if let Err(error) = result {
+        std::panic::resume_unwind(error.into_panic());
+    }
+}
+
+async fn early_payment(stage: Stage) {
+    let mut consumer = start(&stage, "early payment", 1, 0);
+    consumer.wait_for("the subscription", waiting);
+    let mut db = stage.database().await;
+    let mut producer = Command::new(&stage.example);
+    producer.env("AMQP_URL", &stage.amqp).env("QUEUE", &stage.name);
+    let published = producer.args(["publish", "early", "carol", "7"]).status();
+    assert!(published.unwrap().success());
+
+    consumer.wait_for("a retry", |line| line.starts_with("retrying early"));
+    let account = sqlx::query("INSERT INTO accounts VALUES ('carol', 0)");
+    account.execute(&mut db).await.unwrap();
+    consumer.wait_for("the payment", |line| line == "acknowledged early");
+
+    let balance = sqlx::query_scalar::<_, i64>("SELECT balance FROM accounts WHERE id = 'carol'");
+    assert_eq!(balance.fetch_one(&mut db).await.unwrap(), 7);
+    interrupt(&mut consumer);
+}
+
 async fn scenario(stage: Stage) {
     // The first start creates the tables and the queues; Ctrl-C ends it.
     let mut first = start(&stage, "first", 16, 0);
