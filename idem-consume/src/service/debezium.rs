@@ -34,11 +34,12 @@ struct WithSchema<'a> {
 /// The schema of an event's data. Its fields are the row before and after the change.
 #[derive(Deserialize)]
 struct Schema {
-    fields: Vec<Field>,
+    fields: Vec<Member>,
 }
 
+/// One of a schema's fields.
 #[derive(Deserialize)]
-struct Field {
+struct Member {
     field: String,
     #[serde(rename = "type")]
     kind: String,
@@ -51,7 +52,7 @@ impl WithSchema<'_> {
         let schema: Schema = serde_json::from_str(self.schema.get()).ok()?;
         let mut fields = schema.fields.into_iter();
         fields
-            .find(|field| field.field == "after" && field.kind == "struct")?
+            .find(|member| member.field == "after" && member.kind == "struct")?
             .name
     }
 }

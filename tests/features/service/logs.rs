@@ -2,6 +2,7 @@
 //!
 //! The subscriber and `hide_keys` belong to a whole process, so each test runs its scenario in a process of its own.
 
+use std::future::{Ready, ready};
 use std::process::Command;
 
 use idem::effects::{Failed, Provider};
@@ -94,8 +95,8 @@ async fn fetch(_: &mut PgConnection, MessageId(id): MessageId) -> anyhow::Result
     anyhow::bail!("cannot fetch {id}: error sending request for url ({URL_WITH_TOKENS})")
 }
 
-async fn lose_answer() -> Result<(), Failed> {
-    Err(Failed::unknown(format!("no answer from ({URL_WITH_TOKENS})")))
+fn lose_answer() -> Ready<Result<(), Failed>> {
+    ready(Err(Failed::unknown(format!("no answer from ({URL_WITH_TOKENS})"))))
 }
 
 #[idempotent(key = "id", consumer = "payouts", attempts = 1, retain = "forever")]

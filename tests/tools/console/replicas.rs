@@ -309,10 +309,10 @@ async fn p20_the_overview_and_status_show_each_programs_sets_of_routes_and_the_a
 
     let json: serde_json::Value = serde_json::from_str(&status(&["--json"])).unwrap();
     let programs = json["programs"].as_array().unwrap();
-    let mut states = Vec::new();
+    let mut listed = Vec::new();
     for program in programs {
         for set in program["route_sets"].as_array().unwrap() {
-            states.push(format!(
+            listed.push(format!(
                 "{} {} {}",
                 program["program"], set["routes"][0]["pattern"], set["state"]
             ));
@@ -324,5 +324,5 @@ async fn p20_the_overview_and_status_show_each_programs_sets_of_routes_and_the_a
         r#""nightly" "<b>digest" "away""#,
         r#""steady" "mail.steady" "running""#,
     ];
-    assert_eq!(states, expected);
+    assert_eq!(listed, expected);
 }

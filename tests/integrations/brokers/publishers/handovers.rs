@@ -242,7 +242,7 @@ async fn p13_a_replica_keeps_its_messages_while_only_it_knows_the_outcome_of_a_c
         world.to_database.up();
         until("the payout", async || world.effects().await.len() == 1).await;
     };
-    service.run_until(outage).await.unwrap();
+    Box::pin(service.run_until(outage)).await.unwrap();
 }
 
 /// Between the outages, the replica can report, but a lock keeps it from committing any message.

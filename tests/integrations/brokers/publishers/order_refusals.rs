@@ -158,7 +158,7 @@ async fn p18_the_queue_that_is_offered_in_place_of_a_declared_one_has_its_bindin
     let name = world.setup.name.as_str();
     let queue = |queue: &str| {
         let queue = Queue::new(Rabbit::url(), queue).declare().bind("amq.direct", name);
-        queue.ttl(Duration::from_secs(604_800))
+        queue.ttl(Duration::from_hours(7 * 24))
     };
     let said = refusal_of(&world, queue(name)).await.unwrap();
     let offered = format!(
