@@ -156,7 +156,7 @@ async fn p12_a_dead_letter_older_than_the_retention_window_is_not_replayed_autom
     world.send("paid", 0..1).await;
     world.until_acknowledged().await;
     world
-        .execute("UPDATE idem_dead_letters SET first_at = first_at - 3 * 86400000")
+        .execute("UPDATE idem_dead_letters SET first_at = first_at - 14 * 86400000")
         .await;
     let _new = world.start("paid:first paid:second");
     world.ends_with("second", []).await;

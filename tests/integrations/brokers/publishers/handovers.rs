@@ -76,7 +76,7 @@ async fn hands_over_in_order(world: World) {
     until("the handover", async || world.effects().await.len() == EVENTS / 2).await;
     assert!(has_left(&reader) || world.setup.kind == Kind::Rabbit);
 
-    // It reads again once it has its database back.
+    // The first replica reads again once it has its database back.
     others.stop().await;
     world.to_database.up();
     publish(&world, EVENTS / 2..EVENTS).await;
