@@ -32,7 +32,7 @@ pub(super) fn advice(topology: &Topology) -> String {
     }
 
     let how = if topology.declares {
-        "read a new queue".to_owned()
+        "read a new queue that has a single active consumer,".to_owned()
     } else {
         format!(
             "create a new queue like `{name}`, but with the arguments `{{\"x-queue-type\": \"quorum\", \
