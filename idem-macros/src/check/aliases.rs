@@ -1,8 +1,7 @@
 //! Finds the variables through which a body reaches its transaction, such as `conn` after `let conn = &mut *tx;`.
 
 use quote::ToTokens;
-use syn::visit::{self, Visit};
-use syn::{Expr, ExprCall, Ident, Item, Local, Pat};
+use syn::{Expr, ExprCall, Ident, Pat, Stmt};
 
 use crate::check::mentions::is_mentioned;
 use crate::handler::Handler;
@@ -24,16 +23,26 @@ const LENDING: [&str; 4] = ["acquire", "as_mut", "begin", "deref_mut"];
 /// The functions that lend the connection which they take.
 const LENDERS: [&str; 4] = ["Acquire::begin", "Connection::begin", "idem::begin", "Orm::new"];
 
-/// The name of the transaction parameter, and those of the variables that borrow it. Their scopes are ignored.
+/// The name of the transaction parameter, and those of the variables that borrow it at one point in the body.
+#[derive(Clone)]
 pub(super) struct Aliases(Vec<Ident>);
 
 impl Aliases {
     /// Returns `None` if the transaction has no name, so that the body cannot use it.
-    pub(super) fn find(handler: &Handler) -> Option<Self> {
+    pub(super) fn new(handler: &Handler) -> Option<Self> {
         let name = only_name(&handler.transaction.as_ref()?.pattern)?;
-        let mut aliases = Self(vec![name.clone()]);
-        aliases.visit_block(&handler.item.block);
-        Some(aliases)
+        Some(Self(vec![name.clone()]))
+    }
+
+    /// Adds the statement's variable, if it is a `let` that borrows the transaction.
+    pub(super) fn declare(&mut self, statement: &Stmt) {
+        if let Stmt::Local(local) = statement
+            && let Some(name) = only_name(&local.pat)
+            && let Some(init) = &local.init
+            && self.is_transaction(&init.expr)
+        {
+            self.0.push(name.clone());
+        }
     }
 
     pub(super) fn are_mentioned(&self, code: impl ToTokens) -> bool {
@@ -59,21 +68,6 @@ impl Aliases {
             _ => false,
         }
     }
-}
-
-impl Visit<'_> for Aliases {
-    fn visit_local(&mut self, local: &Local) {
-        visit::visit_local(self, local);
-        if let Some(name) = only_name(&local.pat)
-            && let Some(init) = &local.init
-            && self.is_transaction(&init.expr)
-        {
-            self.0.push(name.clone());
-        }
-    }
-
-    /// Skips nested items, which cannot see the transaction.
-    fn visit_item(&mut self, _: &Item) {}
 }
 
 fn is_lender(call: &ExprCall) -> bool {

@@ -25,7 +25,7 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         return;
     }
     check_moved_guards(handler, errors);
-    if let Some(aliases) = Aliases::find(handler) {
+    if let Some(aliases) = Aliases::new(handler) {
         let mut finder = Finder {
             aliases,
             parameters: handler.names().map(|(_, name)| name).collect(),
@@ -124,14 +124,17 @@ impl Finder<'_> {
 
 impl Visit<'_> for Finder<'_> {
     fn visit_block(&mut self, block: &Block) {
+        let outside = self.aliases.clone();
         for (index, statement) in block.stmts.iter().enumerate() {
             if let Stmt::Local(local) = statement
                 && let Some(init) = &local.init
             {
                 self.check_binding(&local.pat, &init.expr, &block.stmts[index + 1..]);
             }
+            self.visit_stmt(statement);
+            self.aliases.declare(statement);
         }
-        visit::visit_block(self, block);
+        self.aliases = outside;
     }
 
     fn visit_expr_if(&mut self, branches: &ExprIf) {

@@ -26,7 +26,7 @@ const BORROWING: [&str; 10] = [
 ];
 
 pub(super) fn check(handler: &Handler, errors: &mut Errors) {
-    if let Some(aliases) = Aliases::find(handler) {
+    if let Some(aliases) = Aliases::new(handler) {
         Finder { aliases, errors }.visit_block(&handler.item.block);
     }
 }
@@ -52,6 +52,7 @@ impl Finder<'_> {
 
 impl Visit<'_> for Finder<'_> {
     fn visit_block(&mut self, block: &Block) {
+        let outside = self.aliases.clone();
         for (index, statement) in block.stmts.iter().enumerate() {
             let scope = &block.stmts[index + 1..];
             if let Stmt::Local(local) = statement
@@ -61,8 +62,10 @@ impl Visit<'_> for Finder<'_> {
             {
                 self.refuse(&init.expr);
             }
+            self.visit_stmt(statement);
+            self.aliases.declare(statement);
         }
-        visit::visit_block(self, block);
+        self.aliases = outside;
     }
 
     /// Finds one that is only a temporary, as in `save(&mut tx.begin().await?)`.

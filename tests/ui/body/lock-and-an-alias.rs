@@ -44,6 +44,13 @@ async fn alias_under_a_mutex(tx: &mut PgConnection, id: u32, mutex: &Mutex<()>) 
     update(conn).await
 }
 
+#[idempotent(key = "id", consumer = "later_alias")]
+async fn later_alias(tx: &mut PgConnection, id: u32, db: &Mutex<()>) -> sqlx::Result<u32> {
+    let _guard = db.lock().await;
+    let db = &mut *tx;
+    update(db).await
+}
+
 // Nothing below gets a message.
 
 #[idempotent(key = "id", consumer = "row")]
@@ -52,6 +59,19 @@ async fn row(tx: &mut PgConnection, id: u32, accounts: &Accounts) -> sqlx::Resul
     let again = &mut *conn;
     let balance = accounts.lock(again, id).await?;
     update(tx).await
+}
+
+#[idempotent(key = "id", consumer = "ended_alias")]
+async fn ended_alias(tx: &mut PgConnection, id: u32, seen: &Mutex<Vec<u32>>) -> sqlx::Result<()> {
+    {
+        let c = &mut *tx;
+        update(c).await?;
+    }
+    let mut seen = seen.lock().await;
+    for c in 0..id {
+        seen.push(c);
+    }
+    Ok(())
 }
 
 fn main() {}
