@@ -158,13 +158,14 @@ impl Finder {
         }
     }
 
-    /// Returns the parameter or the field that a `let` matches its pattern against, without any `&` and `*`.
+    /// Returns the parameter or the field that a `let` matches its pattern against.
     fn matched_place(&self, value: &Expr) -> Option<TokenStream> {
         match value {
             Expr::Reference(reference) => self.matched_place(&reference.expr),
-            Expr::Unary(unary) if matches!(unary.op, UnOp::Deref(_)) => self.matched_place(&unary.expr),
+            // Keep a parameter's `*`, because a wrapper and its target may have fields of the same name.
+            Expr::Unary(_) if self.place(without_derefs(value)).is_some() => Some(quote!((#value))),
             _ if self.place(value).is_some() => Some(value.to_token_stream()),
-            _ => self.taken_field(value),
+            _ => self.taken_field(without_derefs(value)),
         }
     }
 
@@ -198,7 +199,6 @@ impl Finder {
             Expr::Reference(reference) => {
                 reference.mutability.is_none()
                     && self.place(&reference.expr).is_none()
-                    && self.taken_field(&reference.expr).is_none()
                     && is_of(&OF_SQLX)
                     && is_query(&call.receiver)
             }
@@ -238,6 +238,13 @@ impl Finder {
                 _ => {}
             }
         }
+    }
+}
+
+fn without_derefs(expression: &Expr) -> &Expr {
+    match expression {
+        Expr::Unary(unary) if matches!(unary.op, UnOp::Deref(_)) => without_derefs(&unary.expr),
+        other => other,
     }
 }
 
@@ -381,8 +388,9 @@ impl Visit<'_> for Finder {
             && call.args.len() == 1
             && self.takes_pool(call, &call.args[0])
         {
-            // Do not report a getter in this call's argument twice.
-            if matches!(self.found[earlier..], [.., Suspect::Getter(..)]) {
+            // Do not report this call's argument twice, if it is a getter or a field from a pattern.
+            let is_field = matches!(&call.args[0], Expr::Reference(to) if self.taken_field(&to.expr).is_some());
+            if is_field && self.found.len() > earlier || matches!(self.found[earlier..], [.., Suspect::Getter(..)]) {
                 self.found.pop();
             }
             self.report(Suspect::Evident(call.method.span()));

@@ -41,6 +41,20 @@ impl Billing {
     }
 }
 
+struct Store<E> {
+    db: E,
+}
+
+#[idempotent(key = "id", consumer = "generic_executor")]
+async fn generic_executor<E: Sync>(tx: &mut PgConnection, id: u32, store: &Store<E>) -> sqlx::Result<()>
+where
+    for<'e> &'e &'e E: sqlx::PgExecutor<'e>,
+{
+    let Store { db } = store;
+    sqlx::query("DELETE FROM carts").execute(&db).await?;
+    update(tx, 1).await
+}
+
 // Nothing below gets a message.
 
 impl Billing {
@@ -64,6 +78,25 @@ impl Billing {
         let rate = sqlx::query_scalar("SELECT rate FROM rates").fetch_one(pool).await?;
         update(tx, rate).await
     }
+}
+
+struct Wrapper {
+    db: sqlx::PgPool,
+    inner: Store<i64>,
+}
+
+impl std::ops::Deref for Wrapper {
+    type Target = Store<i64>;
+
+    fn deref(&self) -> &Store<i64> {
+        &self.inner
+    }
+}
+
+#[idempotent(key = "id", consumer = "behind_deref")]
+async fn behind_deref(tx: &mut PgConnection, id: u32, wrapper: &Wrapper) -> sqlx::Result<()> {
+    let Store { db } = &**wrapper;
+    update(tx, *db).await
 }
 
 fn main() {}
