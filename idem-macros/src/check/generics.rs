@@ -34,7 +34,7 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             ids: Vec::new(),
             typed: Vec::new(),
             has_other_id: false,
-            may_have_other_id: ends_in_other_value(expression, &variables),
+            may_have_other_id: false,
             has_kind: false,
             type_name: None,
         };
@@ -46,7 +46,7 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
             ));
             continue;
         }
-        if let Some(Variable { name, parameter }) = uses.untyped()
+        if let Some(Variable { name, parameter }) = uses.untyped(expression)
             && !args.has("allow_shared_consumer")
         {
             let kind = match parameter {
@@ -61,22 +61,21 @@ pub(super) fn check(args: &Args, handler: &Handler, batch: Option<&Batch>, error
     }
 }
 
-/// Whether the last part of a tuple, where the id usually stands, is no constant, no scope, and not taken from a generic
-/// variable.
+/// Whether the last part of a tuple, where the id usually stands, is neither a constant nor taken from a generic variable.
 fn ends_in_other_value(key: &Expr, variables: &[Variable]) -> bool {
     let Expr::Tuple(_) = unwrapped(key) else {
         return false;
     };
     let last = varying_parts(unwrapped(key)).pop();
-    last.is_some_and(|last| {
-        let is_scope = SCOPES.iter().any(|scope| text(last).contains(scope));
-        !is_scope && !variables.iter().any(|variable| is_mentioned(last, &variable.name))
-    })
+    last.is_some_and(|last| !variables.iter().any(|variable| is_mentioned(last, &variable.name)))
 }
 
 /// Whether a field or a method of this name probably holds an id.
 fn is_named_like_id(name: &str) -> bool {
-    matches!(name.rsplit('_').next(), Some("id" | "key" | "uuid")) && !SCOPES.contains(&name)
+    matches!(
+        name.rsplit('_').next(),
+        Some("id" | "key" | "number" | "reference" | "uuid")
+    ) && !SCOPES.contains(&name)
 }
 
 /// A variable whose type each caller chooses.
@@ -144,7 +143,7 @@ struct Uses<'a> {
     typed: Vec<&'a Ident>,
     /// Whether the key has an id that is not theirs, as in `(client.tenant(), event.id)`.
     has_other_id: bool,
-    /// Whether the key has another value that could be the id, as in `(client.tenant(), reference)`.
+    /// Whether the key has another field that could be the id, as in `(client.zone(), order.order_id)`.
     may_have_other_id: bool,
     /// Whether the key has a variable that names the type, as in `(kind, entry.id())`.
     has_kind: bool,
@@ -154,18 +153,22 @@ struct Uses<'a> {
 
 impl<'a> Uses<'a> {
     /// Returns a variable whose id is in the key without its type.
-    fn untyped(&self) -> Option<&'a Variable> {
-        let ids = self.ids.iter().filter(|(_, method)| self.gives_id(method));
+    fn untyped(&self, key: &Expr) -> Option<&'a Variable> {
+        let ids = self.ids.iter().filter(|(_, method)| self.gives_id(method, key));
         let mut variables = ids.map(|(variable, _)| *variable);
         variables.find(|variable| !self.has_kind && !self.typed.contains(&&variable.name))
     }
 
     /// Whether this method of a generic variable gives the key its id, and no other part does.
-    fn gives_id(&self, method: &Ident) -> bool {
+    fn gives_id(&self, method: &Ident, key: &Expr) -> bool {
         if self.has_other_id {
             return method == "id";
         }
-        is_named_like_id(&method.to_string()) || !self.may_have_other_id
+        let name = method.to_string();
+        if SCOPES.contains(&name.as_str()) && ends_in_other_value(key, self.variables) {
+            return false;
+        }
+        is_named_like_id(&name) || !self.may_have_other_id
     }
 
     fn variable(&self, expression: &Expr) -> Option<&'a Variable> {

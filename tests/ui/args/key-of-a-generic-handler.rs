@@ -52,6 +52,7 @@ async fn versioned<T: Entry>(_: &mut PgConnection, entry: &T, version: i64) -> s
 trait Stored {
     fn event_id(&self) -> u64;
     fn reference(&self) -> u64;
+    fn serial(&self) -> u64;
 }
 
 struct Request {
@@ -70,6 +71,11 @@ async fn before_tenant(_: &mut PgConnection, tenant: &str, entry: &impl Stored) 
 
 #[idempotent(key = "(entry.event_id(), line)", consumer = "before_line")]
 async fn before_line(_: &mut PgConnection, line: u32, entry: &impl Stored) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "(entry.serial(), line)", consumer = "unusual_name")]
+async fn unusual_name(_: &mut PgConnection, line: u32, entry: &impl Stored) -> sqlx::Result<()> {
     Ok(())
 }
 
