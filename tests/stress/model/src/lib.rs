@@ -36,13 +36,13 @@ pub mod effects;
 pub mod followers;
 pub mod groups;
 pub mod inbox;
+pub mod lanes;
 pub mod letters;
 pub mod outbox;
 mod properties;
 mod protocol;
 pub mod replicas;
 mod state;
-pub mod timers;
 
 use stateright::{Model, Property};
 

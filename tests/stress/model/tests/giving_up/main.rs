@@ -7,10 +7,10 @@ mod effects;
 mod followers;
 mod groups;
 mod inbox;
+mod lanes;
 mod letters;
 mod outbox;
 mod replicas;
-mod timers;
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt::Debug;
