@@ -204,7 +204,7 @@ fn refused_statement(
         }
         Some(Refusal::NoTable) if step(error) == Some(Step::Inbox) => {
             Failure::new(Code::NoTable, format!("the inbox's table or one of its columns is missing: {why}"))
-                .remedy("run `idem migrate --inbox`")
+                .remedy("run `idem migrate --inbox`; if the table is from an earlier release, read the changelog first")
         }
         // Do not suggest a plain `idem migrate`: `require_claims` already checked everything that it could add.
         Some(Refusal::NoTable) => Failure::new(Code::NoTable, format!("a table or column is missing: {why}"))

@@ -7,6 +7,7 @@ pub mod compiled;
 pub(crate) mod events;
 pub(crate) mod group;
 pub(crate) mod inbox;
+pub(crate) mod inbox_layout;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 pub(crate) mod inspect;

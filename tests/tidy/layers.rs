@@ -37,7 +37,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "features/outbox",
         "features/inbox",
         "features/finished features/replicas",
-        "features/declarations features/test_support",
+        "features/declarations features/inbox/migrations features/test_support",
         "operating/retention",
         "operating/testing",
         "operating/doctor",

@@ -5,9 +5,9 @@ use sqlx::PgPool;
 
 use crate::draining::work::execute;
 
-const FILL: &str = "INSERT INTO idem_inbox (version, queue, handler, message_id, topic, lane, is_fresh, \
-      is_redelivered, state, attempt, due_at, sent_at, waits_from, size, headers, payload) \
-    SELECT 1, $1, '', id, 'credit', lane, 1, 0, 'ready', 1, now, now, now, 100, \
+const FILL: &str = "INSERT INTO idem_inbox (version, queue, handler, message_id, topic, kind, list, ordering_key, lane, \
+      is_started, is_redelivered, state, attempt, due_at, sent_at, waits_from, size, headers, payload) \
+    SELECT 2, $1, '', id, 'credit', 'message', 'message', to_char(lane, 'FM0000'), lane, 0, 0, 'ready', 1, now, now, now, 100, \
       convert_to('10:message-id' || length(id) || ':' || id \
         || coalesce('9:event-key4:' || to_char(lane, 'FM0000'), ''), 'UTF8'), \
       convert_to(json_build_object('number', n, 'account', account)::text, 'UTF8') \

@@ -13,9 +13,6 @@ pub(crate) struct SchemaArgs {
     /// The claims table that is partitioned by day (PostgreSQL)
     #[arg(long)]
     pub(crate) by_day: bool,
-    /// The statements that upgrade an older table
-    #[arg(long)]
-    pub(crate) upgrade: bool,
     /// The table that `prune --archive-table` moves claims to
     #[arg(long)]
     pub(crate) archive: bool,

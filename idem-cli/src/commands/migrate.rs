@@ -1,6 +1,7 @@
 //! `idem migrate` creates and upgrades the tables.
 
 use idem::Backend;
+use indicatif::ProgressBar;
 use serde::Serialize;
 use sqlx::Pool;
 
@@ -22,6 +23,9 @@ struct Document {
     /// Only with --letters, --outbox, --inbox or --finished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     side_tables: Vec<&'static str>,
+    /// Only if the inbox has been upgraded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inbox_rows_converted: Option<u64>,
     /// What is left for the operator to do.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
@@ -30,7 +34,10 @@ struct Document {
 const RIGHTS: &str = "permission to create tables and indexes (PostgreSQL: CREATE on the schema, and to upgrade an \
     existing table, its ownership)";
 
-/// Runs `idem migrate`: creates or upgrades the table of claims, and reports what has changed. `args` selects further
+const INBOX_RIGHTS: &str = "SELECT and UPDATE on idem_inbox, and permission to alter it (PostgreSQL: its ownership) unless your own \
+    migrations have run `idem schema --upgrade --inbox`";
+
+/// Runs `idem migrate`: creates or upgrades the table of claims, upgrades the inbox, and reports what has changed. `args` selects further
 /// tables.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: MigrateArgs) -> Result<Report, Failure> {
     if args.by_day {
@@ -78,6 +85,16 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: MigrateArgs)
         days_created = Some(created);
     }
 
+    // This cannot be undone, so leave it out if only other tables were asked for.
+    let mut inbox_rows_converted = None;
+    if args.inbox || !(args.by_day || args.letters || args.outbox || args.finished) {
+        let upgraded = upgrade_inbox(&database.pool).await;
+        inbox_rows_converted = upgraded.map_err(database.explain(INBOX_RIGHTS))?;
+    }
+    if let Some(rows) = inbox_rows_converted {
+        text = format!("{text}\ntable `idem_inbox`: upgraded, rows converted: {rows}");
+    }
+
     let side_tables = side_tables(&database.pool, args)
         .await
         .map_err(database.explain(RIGHTS))?;
@@ -94,9 +111,23 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: MigrateArgs)
         index_added,
         days_created,
         side_tables,
+        inbox_rows_converted,
         warnings,
     };
     Report::new(text, &document)
+}
+
+/// Upgrades the inbox's table if an earlier release has created it, and returns how many rows that has converted.
+async fn upgrade_inbox<DB: Backend>(pool: &Pool<DB>) -> Result<Option<u64>, idem::Error> {
+    let bar = ProgressBar::no_length();
+    let mut progress = |converted, total| {
+        bar.set_length(total);
+        bar.set_position(converted);
+    };
+    // All inboxes share one table, so the inbox's name does not matter here.
+    let converted = idem::inbox::Queue::new(pool, "").upgrade_with(&mut progress).await;
+    bar.finish_and_clear();
+    converted
 }
 
 /// Creates the tables of the features that were asked for, and returns their names.
@@ -116,7 +147,6 @@ async fn side_tables<DB: Backend>(pool: &Pool<DB>, features: MigrateArgs) -> Res
     }
 
     if features.inbox {
-        // All inboxes share one table, so the inbox's name does not matter here.
         idem::inbox::Queue::new(pool, "").migrate().await?;
         tables.push(idem::sql::INBOX_TABLE.name);
     }

@@ -16,9 +16,14 @@ struct Document<'s> {
     sql: &'s str,
 }
 
-/// Runs `idem schema`, which prints the SQL that creates idem's tables. `part` selects the tables. Without `kind`, the
+/// Runs `idem schema`, which prints the SQL that creates or upgrades idem's tables. `part` selects the tables. Without `kind`, the
 /// URL's scheme says which database the SQL is for.
-pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> Result<Report, Failure> {
+pub(super) fn run(
+    kind: Option<Kind>,
+    part: &SchemaArgs,
+    is_upgrade: bool,
+    url: Option<&str>,
+) -> Result<Report, Failure> {
     let kind = match kind {
         Some(kind) => kind,
         None if url.is_none_or(|url| url.trim().is_empty()) => {
@@ -28,16 +33,39 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
         None => url::kind(url)?,
     };
 
-    // Choose this database's SQL: the table of claims, its upgrade, its archive, and a function for any other table.
-    let (claims, upgrade, archive, create): (_, _, _, fn(&SideTable) -> String) = match kind {
-        Kind::Postgres => (
-            sql::POSTGRES,
-            sql::POSTGRES_UPGRADE,
-            sql::POSTGRES_ARCHIVE,
-            SideTable::postgres,
-        ),
-        Kind::MySql => (sql::MYSQL, sql::MYSQL_UPGRADE, sql::MYSQL_ARCHIVE, SideTable::mysql),
-        Kind::Sqlite => (sql::SQLITE, sql::SQLITE_UPGRADE, sql::SQLITE_ARCHIVE, SideTable::sqlite),
+    let sql = &if is_upgrade {
+        upgrade(kind, part)
+    } else {
+        create(kind, part)?
+    };
+    Report::verbatim(
+        sql,
+        &Document {
+            database: kind.id(),
+            sql,
+        },
+    )
+}
+
+fn upgrade(kind: Kind, part: &SchemaArgs) -> String {
+    let (claims, inbox) = match kind {
+        Kind::Postgres => (sql::POSTGRES_UPGRADE, sql::POSTGRES_INBOX_UPGRADE),
+        Kind::MySql => (sql::MYSQL_UPGRADE, sql::MYSQL_INBOX_UPGRADE),
+        Kind::Sqlite => (sql::SQLITE_UPGRADE, sql::SQLITE_INBOX_UPGRADE),
+    };
+    if part.inbox {
+        inbox.to_owned()
+    } else {
+        format!("{claims}\n{inbox}")
+    }
+}
+
+fn create(kind: Kind, part: &SchemaArgs) -> Result<String, Failure> {
+    // Choose this database's SQL: the table of claims, its archive, and a function for any other table.
+    let (claims, archive, create): (_, _, fn(&SideTable) -> String) = match kind {
+        Kind::Postgres => (sql::POSTGRES, sql::POSTGRES_ARCHIVE, SideTable::postgres),
+        Kind::MySql => (sql::MYSQL, sql::MYSQL_ARCHIVE, SideTable::mysql),
+        Kind::Sqlite => (sql::SQLITE, sql::SQLITE_ARCHIVE, SideTable::sqlite),
     };
 
     let mut statements: Vec<String> = side_tables(part).into_iter().map(create).collect();
@@ -46,23 +74,13 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
             return Err(super::days::only_postgres(kind));
         }
         statements.push(sql::POSTGRES_BY_DAY.to_owned());
-    } else if part.upgrade {
-        statements.push(upgrade.to_owned());
     } else if part.archive {
         statements.push(archive.to_owned());
     } else if part.service || statements.is_empty() {
         // The table of claims is the default, and comes first among a service's tables.
         statements.insert(0, claims.to_owned());
     }
-
-    let sql = &statements.join("\n");
-    Report::verbatim(
-        sql,
-        &Document {
-            database: kind.id(),
-            sql,
-        },
-    )
+    Ok(statements.join("\n"))
 }
 
 /// The selected side tables. Two features may share a table, which is then listed once.

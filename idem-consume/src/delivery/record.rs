@@ -28,7 +28,9 @@ pub(super) struct HandlerCall<DB: Backend> {
     did_nothing: bool,
     /// Another handler that has a later message of the key, and waits for this call.
     pub(super) holds_up: Option<String>,
-    /// Whether the handler that last blocked the call is paused.
+    /// The other handler whose earlier message of the key has last blocked the call.
+    pub(super) held_up_by: String,
+    /// Whether that handler is paused.
     pub(super) is_behind_pause: bool,
     /// The first of the copies with the message's key that wait for this handler, at the last lookup.
     pub(super) first_copy: Option<FirstCopy>,
@@ -83,6 +85,7 @@ impl<DB: Backend> HandlerCall<DB> {
             claims: Vec::new(),
             did_nothing: false,
             holds_up: None,
+            held_up_by: String::new(),
             is_behind_pause: false,
             first_copy: None,
             may_make_way: true,

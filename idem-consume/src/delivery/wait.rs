@@ -110,7 +110,12 @@ impl<DB: Backend> Delivery<'_, DB> {
             if call.is_behind_pause {
                 self.tracked.settled();
             }
-            self.upstream.handle.wait_again(wait, Some(call.error()));
+            match call.state() {
+                CallState::Blocked(Blocker::OtherHandler) => {
+                    self.upstream.handle.wait_for_handler(wait, &call.held_up_by);
+                }
+                _ => self.upstream.handle.wait_again(wait, Some(call.error())),
+            }
             return;
         }
 

@@ -285,6 +285,17 @@ impl Status {
         (self.meters.held.count(), impairment)
     }
 
+    /// Shows that a message elsewhere has `waited` for this reason, for as long as it is expected to go on. That is no stall.
+    pub(crate) fn note_wait(&self, reason: &str, waited: Duration, goes_on_for: Duration) -> Impairment {
+        let now = Instant::now();
+        let mut wait = Wait::new(None, Why::Retry, now.checked_sub(waited).unwrap_or(now));
+        reason.clone_into(&mut wait.error);
+        wait.prolong(goes_on_for);
+        let wait = Arc::new(wait);
+        self.observe(&wait);
+        Impairment { _wait: wait }
+    }
+
     fn add_wait(&self, why: Why, error: HealthText) -> Impairment {
         let mut wait = Wait::new(None, why, Instant::now());
         wait.error = error.full;
@@ -339,7 +350,7 @@ impl Status {
     }
 }
 
-/// A guard that keeps a fault or an outage in the health until it is dropped.
+/// A guard that keeps a fault, an outage or a wait in the health until it is dropped.
 #[must_use]
 pub(crate) struct Impairment {
     _wait: Arc<Wait>,

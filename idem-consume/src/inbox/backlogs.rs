@@ -26,12 +26,14 @@ const UNGROUPED: u64 = u64::MAX;
 pub(super) struct Backlogs {
     /// `None` if the consumer has only one handler.
     group_of: Option<TypeGroups>,
-    /// The group of each type that has been leased.
+    /// The group of each type that has been leased or held.
     types: HashMap<String, u64>,
     apart: BTreeMap<u64, Backlog>,
     /// Whether the last search of the rest may have left rows behind.
     rest_has_more: bool,
     crowded_since: Option<Instant>,
+    /// The groups of the timers that the last search has held. Those crowd the rest without being leased.
+    holding: BTreeSet<u64>,
 }
 
 struct Backlog {
@@ -48,10 +50,11 @@ impl Backlogs {
             apart: BTreeMap::new(),
             rest_has_more: false,
             crowded_since: None,
+            holding: BTreeSet::new(),
         }
     }
 
-    /// Returns the group of a row that has been leased.
+    /// Returns the group of a row that has been leased or held.
     pub(super) fn group(&mut self, topic: &str) -> u64 {
         let Some(group_of) = &self.group_of else {
             return UNGROUPED;
@@ -69,6 +72,10 @@ impl Backlogs {
             backlog.topics.insert(topic.to_owned());
         }
         group
+    }
+
+    pub(super) fn note_held(&mut self, topics: &BTreeSet<String>) {
+        self.holding = topics.iter().map(|topic| self.group(topic)).collect();
     }
 
     /// Returns the groups whose backlog has ended to the rest, and sets those apart that crowd the rest.
@@ -93,9 +100,9 @@ impl Backlogs {
         }
     }
 
-    /// Sets apart each group of the rest that has rows in the window.
+    /// Sets apart each group of the rest that has rows in the window, or timers that are being held.
     fn set_apart(&mut self, window: &Window) {
-        for group in window.groups() {
+        for &group in window.groups().union(&self.holding) {
             if self.apart.len() >= MOST_GROUPS || self.apart.contains_key(&group) {
                 continue;
             }

@@ -40,7 +40,8 @@ impl<DB: Backend> DatabaseStore<DB> {
         let shown = [ID_HEADER, origin::TOPIC].map(|name| origin::text(parcel.message, name).unwrap_or_default());
         let content = (parcel.message.payload(), headers, parcel.sent);
         let lane = lane(&self.consumer, handler, &parcel.lane_key());
-        NewRow::copy(handler, shown, content, Some(lane), wait).has_waited(self.reads_inbox)
+        let copy = NewRow::copy(handler, shown, content, Some(lane), wait);
+        copy.with_key(parcel.key).has_waited(self.reads_inbox)
     }
 
     /// Like [`copy`](Self::copy), for one of this consumer's own handlers. Fails if the row is too large.

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
-use idem::internal::{Feed, Taken, TimerGate, TimerWait};
+use idem::internal::{AwaitedHandler, Feed, Taken, TimerGate, TimerWait};
 
-use crate::brokers::TimerRules;
+use crate::brokers::{Timer, TimerRules};
 use crate::health::status::Status;
 use crate::inbox::order::with_topic;
 
@@ -18,7 +18,12 @@ pub(super) struct ServiceGate {
 impl ServiceGate {
     async fn wait(&self, timer: &Taken) -> Result<Option<TimerWait>, String> {
         let message = with_topic(timer.clone());
-        let wait = self.rules.wait(&message, timer.key().unwrap_or_default()).await;
+        let timer = Timer {
+            message: &message,
+            key: timer.key().unwrap_or_default(),
+            time: timer.waits_from,
+        };
+        let wait = self.rules.wait(timer).await;
         wait.inspect_err(|error| self.status.report_text(error.clone()))
     }
 }
@@ -29,8 +34,12 @@ impl TimerGate for ServiceGate {
         Box::pin(join_all(timers.iter().map(|timer| self.wait(timer))))
     }
 
-    fn standings(&self) -> u64 {
-        self.rules.standings()
+    fn awaited_handlers(&self) -> Vec<AwaitedHandler> {
+        self.rules.awaited_handlers()
+    }
+
+    fn inboxes(&self) -> Vec<String> {
+        self.rules.inboxes()
     }
 
     fn feed(&self) -> Option<&Feed> {

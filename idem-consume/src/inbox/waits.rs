@@ -396,6 +396,7 @@ pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::internal::Wa
         },
         attempt: wait.attempt,
         error: error.map(str::to_owned),
+        held_up_by: None,
         holds_key: wait.holds_key,
     }
 }

@@ -86,12 +86,16 @@ impl<DB: Backend, S> Service<DB, S> {
         async move {
             let (sender_retries, program) = program?;
             sender_retries.check().await?;
-            let checked = program.check(&pool).await;
-            let started =
-                checked.map_err(|error| explain(error, "the service would fail to start, or cannot be checked"))?;
-            Ok(started.findings)
+            compare(&program, &pool).await
         }
     }
+}
+
+/// Compares the program with the database's records as a start would, and writes nothing. Returns the warnings.
+pub(super) async fn compare<DB: Backend>(program: &Program, pool: &sqlx::Pool<DB>) -> Result<Vec<Finding>, Error> {
+    let checked = program.check(pool).await;
+    let started = checked.map_err(|error| explain(error, "the service would fail to start, or cannot be checked"))?;
+    Ok(started.findings)
 }
 
 /// Collects what the service declares: every handler in the binary, and the routes that lead to some of them.

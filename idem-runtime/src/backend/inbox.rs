@@ -12,6 +12,9 @@
 use crate::backend::query::Query;
 use crate::backend::script::Script;
 
+/// The longest pause, in milliseconds, before a delayed message that waits for the outbox is due again.
+pub(crate) const LONGEST_OUTBOX_PAUSE: i64 = 15_000;
+
 /// What the inbox needs from a database.
 pub trait InboxQueries: Query {
     /// The database's own SQL for the inbox.
@@ -27,17 +30,25 @@ pub struct InboxSql {
     pub(crate) seek: &'static str,
     /// The hint that follows the table's name or alias, so that a read seeks in the index of due rows.
     pub(crate) due_index: &'static str,
-    /// The ORDER BY columns that sort one handler's rows without a due time by id, in a form that the index can serve.
-    pub(crate) order_of_sleepers: &'static str,
+    /// Builds the ORDER BY columns that sort rows by id if this column of their index is null, in a form that the index can serve.
+    pub(crate) order_by_id: fn(null_column: &str) -> String,
     /// Builds the comparison of a row's due time and id with these, in a form that the index can serve. The operator is
     /// `<` or `>=`.
     pub(crate) compare_position: fn(operator: &str, due_at: i64, id: i64) -> String,
     /// Builds the condition that a row has one of these ids.
     pub(crate) has_id: fn(ids: &[i64]) -> String,
-    /// Writes a lane as a column of a derived table, which is then compared with the indexed column.
-    pub(crate) lane: fn(lane: i64) -> String,
-    /// Builds the condition that a row's encoded headers contain this text, which needs no escapes.
-    pub(crate) headers_contain: fn(text: &str) -> String,
+    /// `l.lane`, in a form that a subquery can seek in the index.
+    pub(crate) outer_lane: &'static str,
+    /// Builds the condition that a row's id, which is named first, has this value. With an ORDER BY, it seeks in the primary key.
+    pub(crate) seek_id: fn(id: &str, value: &str) -> String,
+    /// Writes the table `lists`, with these values in its column `name`, which is then compared with the indexed column `list`.
+    pub(crate) list_table: fn(names: &[&str]) -> String,
+    /// Combines a number with a time and the id of the row `h`, into a value that sorts by those two.
+    pub(crate) with_place: fn(time: &str, number: &str) -> String,
+    /// Takes the number from such a value.
+    pub(crate) without_place: fn(value: &str) -> String,
+    /// The DDL that upgrades the table from its first version.
+    pub(crate) upgrade: &'static str,
     /// Makes a SELECT pass over locked rows.
     pub(crate) skip_locked: &'static str,
     /// Updates those of the rows that are not locked. It touches no other row.

@@ -35,6 +35,9 @@ pub trait Schema: Transactions {
     /// Creates or upgrades the claims table, while consumers run and other processes do the same.
     fn upgrade_claims(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
+    /// Runs the DDL of a side table's migration, all of it or none. It waits for its locks for a minute at most.
+    fn alter_table(conn: &mut Self::Connection, statements: &str) -> impl Future<Output = sqlx::Result<()>> + Send;
+
     /// Replaces the column defaults of older releases, if there are any that this user may change.
     fn upgrade_defaults(_: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         ready(Ok(()))

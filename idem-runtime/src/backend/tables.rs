@@ -165,7 +165,7 @@ pub const INBOX_TABLE: SideTable = SideTable {
     name: "idem_inbox",
     columns: &[
         ("id", Type::Serial, ""),
-        // The version of the row's layout. A release of idem only delivers rows whose layout it knows.
+        // The number of the last migration that the row has been through.
         ("version", Type::Number, REQUIRED),
         ("queue", Type::Name, REQUIRED),
         // Empty for a message that goes to all its handlers. If the row is a copy of a message that only one handler
@@ -173,24 +173,37 @@ pub const INBOX_TABLE: SideTable = SideTable {
         ("handler", Type::Name, REQUIRED),
         ("message_id", Type::Key, REQUIRED),
         ("topic", Type::Name, REQUIRED),
-        // A hash of the queue, the handler and the message's ordering key. Rows with the same value are delivered one
-        // at a time, in order. Null if the row need not keep an order.
+        // `message`, `event`, `delayed` or `copy`.
+        ("kind", Type::Name, EMPTY),
+        ("ordering_key", Type::Key, OPTIONAL),
+        // A hash of the queue, the handler and the ordering key. Rows with the same value are delivered one at a time.
         ("lane", Type::Number, OPTIONAL),
-        // 1 until a process first leases the row, and 0 from then on. Rows with a lower value go first in their `lane`,
-        // so a delayed message gets 2 to let later messages pass.
-        ("is_fresh", Type::Number, REQUIRED),
+        // Where the row stands in its lane. It queues in the list of its kind, until it is `started`. It can also be `yielding` to
+        // later rows for a while, or be `unordered` for good.
+        ("list", Type::Name, EMPTY),
+        // A delayed message's time, by which its list is sorted. The other lists are sorted by id.
+        ("not_before", Type::Number, OPTIONAL),
+        // 1 once a process has leased the row.
+        ("is_started", Type::Number, REQUIRED),
         ("is_redelivered", Type::Number, REQUIRED),
         // Why the row last had to wait.
         ("state", Type::Name, REQUIRED),
         ("attempt", Type::Number, REQUIRED),
-        ("owner", Type::Number, ZERO),
-        // When the row is due or, if it has an owner, when the owner's lease ends. Null while the row waits behind an
-        // earlier row with the same `lane`, and -1 while a delayed message waits for a copy with its key.
+        // A random number that identifies the holder of the row's lease, or 0.
+        ("leased_by", Type::Number, ZERO),
+        // When the row is due or, if it is leased, when the lease ends. Null while it waits for another row.
         ("due_at", Type::Number, OPTIONAL),
         ("sent_at", Type::Number, REQUIRED),
         // When the row was written or, if its sender has delayed it, when it becomes due. For an event with a key, that is
         // its time in the outbox.
         ("waits_from", Type::Number, REQUIRED),
+        // The handler that has to process an earlier message of the key first.
+        ("held_up_by", Type::Name, OPTIONAL),
+        // Since when a delayed message that is due has been waiting for an earlier one, which is a copy or still in the outbox.
+        ("held_at", Type::Number, OPTIONAL),
+        // If that is a copy, its id, and 1 if the wait goes on while its handler is paused.
+        ("awaited_row", Type::Number, OPTIONAL),
+        ("waits_if_paused", Type::Number, OPTIONAL),
         ("size", Type::Number, REQUIRED),
         ("error", Type::Text, OPTIONAL),
         ("headers", Type::Bytes, REQUIRED),
@@ -199,7 +212,7 @@ pub const INBOX_TABLE: SideTable = SideTable {
     key: "id",
     indexes: &[
         ("due", "queue, handler, due_at, id"),
-        ("lane", "lane, is_fresh, id"),
+        ("lane", "list, lane, not_before, id"),
         ("message", "message_id"),
     ],
 };
@@ -271,6 +284,7 @@ pub(crate) const SENT: SideTable = SideTable {
 
 const REQUIRED: &str = " NOT NULL";
 const ZERO: &str = " NOT NULL DEFAULT 0";
+const EMPTY: &str = " NOT NULL DEFAULT ''";
 const OPTIONAL: &str = "";
 
 /// A table that only some features need.
@@ -387,6 +401,9 @@ pub(crate) const POSTGRES: TableSyntax = TableSyntax {
     options: "",
     before_outbox: "",
     find: |table| format!("SELECT 1 WHERE to_regclass('{table}') IS NOT NULL"),
+    columns: |table| {
+        format!("SELECT attname::text AS name FROM pg_catalog.pg_attribute WHERE attrelid = to_regclass('{table}')")
+    },
     list: "SELECT relname AS name FROM pg_catalog.pg_class",
 };
 
@@ -412,6 +429,11 @@ COMMIT AND NO CHAIN NO RELEASE;
     find: |table| {
         format!("SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = '{table}'")
     },
+    columns: |table| {
+        format!(
+            "SELECT column_name AS name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = '{table}'"
+        )
+    },
     list: "SELECT table_name AS name FROM information_schema.tables WHERE table_schema = DATABASE()",
 };
 
@@ -426,5 +448,6 @@ pub(crate) const SQLITE: TableSyntax = TableSyntax {
     options: "",
     before_outbox: "",
     find: |table| format!("SELECT 1 FROM pragma_table_info('{table}') LIMIT 1"),
+    columns: |table| format!("SELECT name FROM pragma_table_info('{table}')"),
     list: "SELECT name FROM sqlite_master",
 };

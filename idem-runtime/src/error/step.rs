@@ -68,6 +68,9 @@ impl Step {
                  that table"
             }
             Step::Publish | Step::Outbox if is_missing => "; `Outbox::migrate` creates the tables",
+            Step::Inbox if is_missing && error.as_database_error().is_some_and(is_about_a_column) => {
+                "; if the table is from an earlier release, stop every process that uses it, take a backup, and run `idem migrate`"
+            }
             Step::Inbox if is_missing => "; `idem migrate --inbox` creates the table",
             Step::Finished if is_missing => "; `idem migrate --finished` creates the table",
             Step::Finished if refusal == Some(Refusal::NotAllowed) => {

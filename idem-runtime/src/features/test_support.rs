@@ -10,7 +10,7 @@ use crate::backend::letters::span;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::step::Step;
-use crate::features::inbox::timers::HELD;
+use crate::features::inbox::lists::first_id_of_any;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::{autonomous, stores};
 
@@ -38,14 +38,15 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
     if !queues.is_empty() {
         // Select the inbox's messages, except those that wait for another message: for an earlier one with the same
         // ordering key, which may be a copy, or for one whose outage paused their handler.
+        let first_id = first_id_of_any::<DB>();
         selects.push(format!(
-            "SELECT CASE WHEN owner = 0 THEN coalesce(due_at - {now}, 0) ELSE 0 END, \
-               CASE WHEN state = 'delayed' THEN 0 ELSE 1 END FROM idem_inbox AS i WHERE {} \
-             AND (lane IS NULL OR id = (SELECT h.id FROM idem_inbox AS h WHERE h.lane = i.lane ORDER BY h.is_fresh, h.id LIMIT 1)) \
-             AND (coalesce(due_at, 0) <> {HELD} OR NOT EXISTS (SELECT 1 FROM idem_inbox AS c WHERE c.queue = i.queue AND c.handler > '')) \
-             AND (state <> 'outage' OR owner <> 0 OR due_at > {now} OR NOT EXISTS (SELECT 1 FROM idem_inbox AS p \
-               WHERE p.queue = i.queue AND p.handler = i.handler AND p.id <> i.id AND p.state = 'outage' \
-                 AND p.owner = 0 AND p.due_at > {now}))",
+            "SELECT CASE WHEN leased_by = 0 THEN coalesce(due_at - {now}, 0) ELSE 0 END, \
+               CASE WHEN state = 'delayed' THEN 0 ELSE 1 END FROM idem_inbox AS l WHERE {} \
+             AND (id = {first_id} OR list = 'delayed' AND held_at IS NULL AND due_at > {now} OR awaited_row IS NOT NULL) \
+             AND NOT EXISTS (SELECT 1 FROM idem_inbox AS c WHERE c.id = l.awaited_row) \
+             AND (state <> 'outage' OR leased_by <> 0 OR due_at > {now} OR NOT EXISTS (SELECT 1 FROM idem_inbox AS p \
+               WHERE p.queue = l.queue AND p.handler = l.handler AND p.id <> l.id AND p.state = 'outage' \
+                 AND p.leased_by = 0 AND p.due_at > {now}))",
             one_of("queue", queues.iter().map(|queue| sql.literal(queue)))
         ));
     }
@@ -87,7 +88,10 @@ pub async fn exempt<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
 #[cfg(feature = "testing")]
 pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(), Error> {
     const TIMES: [(&str, &[&str]); 5] = [
-        ("idem_inbox", &["due_at", "sent_at", "waits_from"]),
+        (
+            "idem_inbox",
+            &["due_at", "sent_at", "waits_from", "not_before", "held_at"],
+        ),
         ("outbox", &["not_before"]),
         ("idem_outbox_blocks", &["due_at"]),
         ("idem_attempts", &["first_at", "last_at"]),
@@ -95,10 +99,10 @@ pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(),
     ];
     let milliseconds = time.as_nanos().div_ceil(1_000_000);
     let updates = TIMES.map(|(table, columns)| {
-        // A time stops at 1970, because earlier ones have a meaning of their own.
-        let moved = columns.iter().map(|name| {
-            format!("{name} = CASE WHEN {name} < 0 THEN {name} WHEN {name} < {milliseconds} THEN 0 ELSE {name} - {milliseconds} END")
-        });
+        // A time stops at 1970.
+        let moved = columns
+            .iter()
+            .map(|name| format!("{name} = CASE WHEN {name} < {milliseconds} THEN 0 ELSE {name} - {milliseconds} END"));
         format!("UPDATE {table} SET {}", moved.collect::<Vec<_>>().join(", "))
     });
     autonomous::run_on(pool, &updates.join("; ")).await.map(drop)
@@ -109,7 +113,7 @@ pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(),
 pub async fn retry_now<DB: Backend>(pool: &Pool<DB>, handler: &str, id: &str) -> Result<(), Error> {
     let sql = DB::SYNTAX;
     let update = format!(
-        "UPDATE idem_inbox SET due_at = {} WHERE message_id = {} AND handler IN ({}, {}) AND owner = 0 AND due_at IS NOT NULL",
+        "UPDATE idem_inbox SET due_at = {} WHERE message_id = {} AND handler IN ({}, {}) AND leased_by = 0 AND due_at IS NOT NULL",
         sql.now,
         sql.literal(id),
         sql.literal(handler),

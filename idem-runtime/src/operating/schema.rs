@@ -151,8 +151,10 @@ impl<DB: Backend> crate::features::inbox::Queue<DB> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`], and [`Error::Unfit`] if a newer release has recorded its [format](sql::FORMAT).
+    /// [`Error::Database`]. [`Error::Unfit`] if the table needs an [upgrade](Self::upgrade), or if a newer release has recorded
+    /// its [format](sql::FORMAT).
     pub async fn migrate(&self) -> Result<(), Error> {
+        self.require_upgraded().await?;
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::features::format::check_on(&mut guard, Step::Inbox).await?;
         guard

@@ -7,6 +7,8 @@
 pub struct FirstCopy {
     /// The row's id.
     pub position: i64,
+    /// When its wait began, in milliseconds on the database's clock.
+    pub waits_from: i64,
     /// Whether it waits because its handler has failed, has met an outage, or has snoozed.
     pub has_failed: bool,
     /// Whether its handler last failed because a query found no row.
@@ -20,22 +22,17 @@ pub struct TimerWait {
     pub handler: String,
     /// The lane's first row.
     pub first: FirstCopy,
+    /// Whether the message has to wait even while that handler is paused.
+    pub waits_if_paused: bool,
 }
 
-/// The text before and after a handler's name in the column `error` of a row that waits for that handler.
-const HELD_UP_BY: (&str, &str) = ("waits for `", "`, which has an earlier message of its key");
-
-/// Returns the text for the column `error` of a row that waits until this other handler has processed an earlier
-/// message of the same key.
-#[must_use]
-pub fn held_up_by(handler: &str) -> String {
-    let (before, after) = HELD_UP_BY;
-    format!("{before}{handler}{after}")
-}
-
-/// Returns the handler that a row waits for, if its `error` was written by [`held_up_by`].
-#[cfg(feature = "outbox")]
-pub(crate) fn holder(error: &str) -> Option<&str> {
-    let (before, after) = HELD_UP_BY;
-    error.strip_prefix(before)?.strip_suffix(after)
+/// A handler that some running process has, and that is not allowed to lag behind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AwaitedHandler {
+    /// The name of the inbox or the broker's consumer that its copies belong to.
+    pub queue: String,
+    /// The handler's `consumer`.
+    pub consumer: String,
+    /// Whether an operator has paused it there.
+    pub is_paused: bool,
 }

@@ -232,6 +232,7 @@ async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_the_last_rel
     let mut script = Script::new(&database.url);
     let dump = AssertSqlSafe(std::fs::read_to_string(root().join(STORE)).unwrap());
     sqlx::raw_sql(dump).execute(&pool).await.unwrap();
+    script.run(0, "migrate");
     execute(&pool, TIMES).await;
     script.run(0, "status");
     script.run(0, "inbox status");
@@ -269,6 +270,7 @@ async fn page_of_a_handler() -> Promises {
     let mut script = Script::new(&database.url);
     let dump = AssertSqlSafe(std::fs::read_to_string(root().join(STORE)).unwrap());
     sqlx::raw_sql(dump).execute(&pool).await.unwrap();
+    script.run(0, "migrate");
     execute(&pool, TIMES).await;
     script.run(0, "status --handler books");
     script.run(0, "status --handler mails");

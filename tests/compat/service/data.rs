@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use idem::inbox::Queue;
 use idem_tests::examples::succeeded;
 use idem_tests::{Fixture, release};
 use sqlx::{AssertSqlSafe, Pool};
@@ -40,8 +41,15 @@ pub(super) async fn dumps(folder: &str, write: impl AsyncFnOnce(&Pool<Db>)) -> V
     dumps
 }
 
-/// Creates a database from a dump, and prints its first line, which names the release.
+/// Creates a database from a dump, and takes the changelog's step for its inbox.
 pub(super) async fn load(dump: &str) -> (Fixture<Db>, Pool<Db>) {
+    let (fixture, pool) = load_unchanged(dump).await;
+    Queue::new(&pool, "any").upgrade().await.unwrap();
+    (fixture, pool)
+}
+
+/// Creates a database from a dump, and prints its first line, which names the release.
+pub(super) async fn load_unchanged(dump: &str) -> (Fixture<Db>, Pool<Db>) {
     println!("{}", dump.lines().next().unwrap());
     let fixture = Fixture::<Db>::new().await;
     let pool = fixture.pool(5).await;

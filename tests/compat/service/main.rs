@@ -2,7 +2,7 @@
 //! history and jobs, and its declarations, acceptances, named senders and reservations.
 //!
 //! `data` has a folder for each release since these tables exist, with what `program.rs` stored when it ran on that
-//! release, and `guarded` has the same for `guarded.rs`. `RELEASING.md` says how to add one.
+//! release, and `guarded` and `backlog` have the same for their modules. `RELEASING.md` says how to add one.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -17,6 +17,7 @@ mod postgres {
     const DATABASE: &str = "postgres";
     mod data;
     mod guarded;
+    mod inbox_upgrade;
     mod program;
     mod takeover;
 }
@@ -27,6 +28,7 @@ mod mysql {
     const DATABASE: &str = "mysql";
     mod data;
     mod guarded;
+    mod inbox_upgrade;
     mod program;
     mod takeover;
 }
@@ -37,6 +39,7 @@ mod sqlite {
     const DATABASE: &str = "sqlite";
     mod data;
     mod guarded;
+    mod inbox_upgrade;
     mod program;
     mod takeover;
 }

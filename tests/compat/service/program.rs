@@ -36,7 +36,7 @@ impl Shop {
 }
 
 #[idempotent(key = "id", consumer = "books", attempts = 5, retain = "forever")]
-async fn book(
+pub(super) async fn book(
     _: &mut Tx<'_, Db>,
     MessageId(id): MessageId,
     Json(payload): Json<String>,

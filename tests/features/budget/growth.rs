@@ -56,6 +56,8 @@ async fn rows_read(pool: &PgPool, table: &str) -> i64 {
 async fn sqlite_finds_the_next_message_of_a_key_without_sorting_the_others() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = with_messages(&fixture).await;
+    let as_copies = "UPDATE idem_inbox SET handler = 'books', kind = 'copy', list = 'copy'";
+    pool.execute(as_copies).await.unwrap();
     let lane = sqlx::query_scalar("SELECT max(lane) FROM idem_inbox");
     let lane: i64 = lane.fetch_one(&pool).await.unwrap();
     let steps = Arc::new(AtomicU64::new(0));

@@ -44,9 +44,31 @@ async fn each_doctor_finding_that_no_other_suite_covers_disappears_after_its_sug
     walked.insert(no_journal().await);
     walked.insert(newer_format().await);
     walked.insert(inbox_lag().await);
+    walked.extend(old_inbox().await);
     walked.insert(engines::like_postgres().await);
     walked.insert(engines::like_mysql().await);
     findings::assert_all(Suite::Rest, &walked);
+}
+
+async fn old_inbox() -> [Place; 2] {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(1).await;
+    run(&pool, include_str!("../../compat/service/data/5930cde/postgres.sql")).await;
+    let old_table = find(&pool, "inbox").await;
+    assert_eq!(steps(&old_table), ["idem migrate", "Inbox::upgrade"]);
+
+    let inbox = idem::inbox::Queue::new(&pool, "billing");
+    run(
+        &pool,
+        "UPDATE idem_processes SET state = 'running', seen_at = 4102444800000",
+    )
+    .await;
+    let running = finding_of(inbox.upgrade().await.unwrap_err());
+    run(&pool, "UPDATE idem_processes SET state = 'stopped'").await;
+    inbox.upgrade().await.unwrap();
+    let findings = idem::doctor(&pool).await.unwrap().findings;
+    assert!(findings.iter().all(|finding| finding.check != "inbox"), "{findings:?}");
+    [old_table.place(), running.place()]
 }
 
 async fn inbox_lag() -> Place {

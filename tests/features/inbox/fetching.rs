@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::{BoxFuture, join_all, ready};
+use futures_util::future::{BoxFuture, join_all};
 use idem::inbox::{Filter, Queue, State as Waits};
-use idem::internal::{Feed, FirstCopy, Subscription, Taken, TimerGate, TimerWait, TypeGroup};
+use idem::internal::{AwaitedHandler, Feed, Subscription, Taken, TimerGate, TimerWait, TypeGroup};
 use idem::{Event, Pruner, Tenant};
 use idem_consume::inbox::Waiting;
 use idem_consume::{Inbox, Limit, Service};
@@ -56,14 +56,14 @@ impl World {
         tx
     }
 
-    /// Inserts rows of the inbox `billing`, with these values of `handler, lane, is_fresh, state, due_at, waits_from`.
+    /// Inserts rows of the inbox `billing`, with these values of `handler, lane, list, state, due_at, waits_from`.
     async fn fill(&self, rows: u32, values: &str) {
         let digits: Vec<String> = (0..30).map(|digit| format!("SELECT {digit} AS n")).collect();
         let digits = digits.join(" UNION ALL ");
         let insert = format!(
             "INSERT INTO idem_inbox (version, queue, message_id, topic, is_redelivered, attempt, sent_at, size, \
-               headers, payload, handler, lane, is_fresh, state, due_at, waits_from) \
-             SELECT 1, 'billing', 'filled', 'book', 0, 1, 0, 0, '', '', {values} \
+               headers, payload, kind, is_started, handler, lane, list, state, due_at, waits_from) \
+             SELECT 2, 'billing', 'filled', 'book', 0, 1, 0, 0, '', '', 'message', 0, {values} \
              FROM ({digits}) AS a, ({digits}) AS b, ({digits}) AS c LIMIT {rows}"
         );
         self.execute(&insert).await;
@@ -303,7 +303,7 @@ async fn p19_a_long_running_snapshot_does_not_make_fetching_from_the_inbox_more_
     let mut dump = world.begin_elsewhere().await;
     let snapshot = sqlx::raw_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM applied");
     snapshot.execute(&mut *dump).await.unwrap();
-    let done = format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}");
+    let done = format!("'', NULL, 'message', 'ready', {LONG_AGO}, {LONG_AGO}");
     world.fill(20_000, &done).await;
     world.execute("DELETE FROM idem_inbox; ANALYZE idem_inbox").await;
 
@@ -331,7 +331,7 @@ async fn p19_a_long_running_snapshot_does_not_make_fetching_from_the_inbox_more_
         running.monitor.health().findings.concat().contains("an old snapshot")
     })
     .await;
-    // An earlier release wakes a row in this way, and a transaction that commits late looks the same.
+    // A transaction that commits late looks like this.
     world.send_reminders(&["woken".to_owned()]).await;
     let wake = format!("UPDATE idem_inbox SET due_at = {LONG_AGO}");
     world.execute(&wake).await;
@@ -342,7 +342,7 @@ async fn p19_a_long_running_snapshot_does_not_make_fetching_from_the_inbox_more_
 #[tokio::test]
 async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
     let world = World::new().await;
-    let delayed = format!("'', NULL, 1, 'delayed', {FAR_AHEAD}, {FAR_AHEAD}");
+    let delayed = format!("'', a.n * 900 + b.n * 30 + c.n, 'delayed', 'delayed', {FAR_AHEAD}, {FAR_AHEAD}");
     world.fill(25_000, &delayed).await;
     world.send("book", ["a"]).await;
     let meter = Meter::new(&world).await;
@@ -363,22 +363,56 @@ async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
     assert!(rows.iter().all(|rows| *rows < 20_000), "{rows:?}");
 }
 
+#[tokio::test]
+async fn p22_finding_the_first_row_of_a_long_key_does_not_read_the_others() {
+    let world = World::new().await;
+    let lists = [
+        ("", 1, "message"),
+        ("", 1, "event"),
+        ("", 2, "delayed"),
+        ("books", 3, "copy"),
+    ];
+    for (handler, lane, list) in lists {
+        let rows = format!("'{handler}', {lane}, '{list}', 'ready', {LONG_AGO}, {LONG_AGO}");
+        world.fill(6000, &rows).await;
+    }
+    let meter = Meter::new(&world).await;
+    let queue = Queue::new(&meter.pool, "billing");
+
+    let mut readings = vec![meter.rows().await];
+    for handler in ["", "books"] {
+        let mut subscription = Subscription::new(queue.clone(), Duration::from_mins(1));
+        let taken = subscription.take(&[(handler, 4)], true, 1000).await.unwrap().rows;
+        assert_eq!(taken.len(), 1);
+        subscription.settle(&[(taken[0].position, None)]).await.unwrap();
+        readings.push(meter.rows().await);
+    }
+    assert_eq!(queue.look_up(&[3], &[]).await.unwrap().lanes.len(), 1);
+    readings.push(meter.rows().await);
+    assert_eq!(queue.read_lane(3, 0, 4).await.unwrap().len(), 4);
+    readings.push(meter.rows().await);
+    let rows: Vec<i64> = readings.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!(rows.iter().all(|rows| *rows < 2000), "{rows:?}");
+}
+
 #[derive(Debug)]
 struct ClosedGate;
 
 impl TimerGate for ClosedGate {
     fn waits<'a>(&'a self, timers: &'a [Taken]) -> BoxFuture<'a, Vec<Result<Option<TimerWait>, String>>> {
-        let first = FirstCopy {
-            position: 0,
-            has_failed: true,
-            is_row_missing: false,
-        };
-        let handler = "books".to_owned();
-        Box::pin(ready(vec![Ok(Some(TimerWait { handler, first })); timers.len()]))
+        panic!("{} held timers were read", timers.len());
     }
 
-    fn standings(&self) -> u64 {
-        0
+    fn awaited_handlers(&self) -> Vec<AwaitedHandler> {
+        vec![AwaitedHandler {
+            queue: "billing".to_owned(),
+            consumer: "books".to_owned(),
+            is_paused: false,
+        }]
+    }
+
+    fn inboxes(&self) -> Vec<String> {
+        Vec::new()
     }
 
     fn feed(&self) -> Option<&Feed> {
@@ -389,9 +423,14 @@ impl TimerGate for ClosedGate {
 #[tokio::test]
 async fn p22_a_cycle_reads_one_page_of_the_held_timers_however_many_there_are() {
     let world = World::new().await;
+    let copy = format!("'books', NULL, 'copy', 'failed', {FAR_AHEAD}, {LONG_AGO}");
+    world.fill(1, &copy).await;
     let lane = "a.n * 900 + b.n * 30 + c.n";
     world
-        .fill(25_000, &format!("'', {lane}, 1, 'behind', -1, {LONG_AGO}"))
+        .fill(25_000, &format!("'', {lane}, 'delayed', 'behind', NULL, {LONG_AGO}"))
+        .await;
+    world
+        .execute("UPDATE idem_inbox SET awaited_row = 1 WHERE id > 1")
         .await;
     world.send("book", ["a"]).await;
     let meter = Meter::new(&world).await;
@@ -410,7 +449,7 @@ async fn p22_a_cycle_reads_one_page_of_the_held_timers_however_many_there_are() 
 async fn p23_counting_a_process_s_copies_does_not_read_those_of_other_handlers() {
     let world = World::new().await;
     for (handler, count) in [("absent", 25_000), ("mail", 3)] {
-        let copy = format!("'{handler}', NULL, 0, 'failed', {FAR_AHEAD}, {LONG_AGO}");
+        let copy = format!("'{handler}', NULL, 'started', 'failed', {FAR_AHEAD}, {LONG_AGO}");
         world.fill(count, &copy).await;
     }
     let meter = Meter::new(&world).await;
@@ -426,10 +465,10 @@ async fn p23_counting_a_process_s_copies_does_not_read_those_of_other_handlers()
 #[tokio::test]
 async fn p19_a_message_without_a_due_time_is_found_without_scanning_the_whole_inbox_at_once() {
     let world = World::new().await;
-    let first = format!("'', 7, 0, 'failed', {FAR_AHEAD}, {LONG_AGO}");
+    let first = format!("'', 7, 'started', 'failed', {FAR_AHEAD}, {LONG_AGO}");
     world.fill(1, &first).await;
     world
-        .fill(25_000, &format!("'', 7, 1, 'ready', NULL, {LONG_AGO}"))
+        .fill(25_000, &format!("'', 7, 'message', 'ready', NULL, {LONG_AGO}"))
         .await;
     world.send("book", ["k/0"]).await;
     world
@@ -461,11 +500,13 @@ async fn p19_the_pruner_keeps_a_claim_while_an_older_message_in_any_state_is_in_
         .await;
     let pruner = Pruner::new(&world.pool);
     for kind in [
-        format!("'', NULL, 1, 'ready', {LONG_AGO}"),
-        format!("'', NULL, 0, 'failed', {FAR_AHEAD}"),
-        format!("'', -7, 0, 'ready', {FAR_AHEAD}"),
-        "'', 7, 1, 'ready', NULL".to_owned(),
-        format!("'books', NULL, 1, 'failed', {FAR_AHEAD}"),
+        format!("'', NULL, 'message', 'ready', {LONG_AGO}"),
+        format!("'', NULL, 'started', 'failed', {FAR_AHEAD}"),
+        format!("'', -7, 'started', 'ready', {FAR_AHEAD}"),
+        format!("'', 7, 'unordered', 'failed', {FAR_AHEAD}"),
+        "'', 7, 'message', 'ready', NULL".to_owned(),
+        "'', 7, 'yielding', 'behind', NULL".to_owned(),
+        format!("'books', NULL, 'copy', 'failed', {FAR_AHEAD}"),
     ] {
         world.fill(1, &format!("{kind}, {LONG_AGO}")).await;
         assert_eq!(pruner.run_once().await.unwrap().claims, 0, "{kind}");
@@ -539,7 +580,7 @@ async fn next_beside_books(subscription: &mut Subscription<Db>) -> String {
 #[tokio::test]
 async fn p22_a_search_for_other_types_reads_past_a_backlog_only_once() {
     let world = World::new().await;
-    let due = format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}");
+    let due = format!("'', NULL, 'message', 'ready', {LONG_AGO}, {LONG_AGO}");
     world.fill(27_000, &due).await;
     world.send("mail", ["between"]).await;
     let move_back = format!("UPDATE idem_inbox SET due_at = {LONG_AGO} WHERE message_id = 'between'");
@@ -568,7 +609,7 @@ async fn p22_a_search_for_other_types_reads_past_a_backlog_only_once() {
 async fn p22_a_message_that_commits_late_is_found_beside_a_backlog() {
     let world = World::new().await;
     world
-        .fill(2000, &format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}"))
+        .fill(2000, &format!("'', NULL, 'message', 'ready', {LONG_AGO}, {LONG_AGO}"))
         .await;
     world.send("mail", ["first"]).await;
     let mut subscription = Subscription::new(Queue::new(&world.pool, "billing"), Duration::from_mins(1));
@@ -590,7 +631,7 @@ async fn p22_a_message_that_commits_late_is_found_beside_a_backlog() {
 async fn p22_a_locked_row_beside_a_backlog_is_passed_over_and_found_again() {
     let world = World::new().await;
     world
-        .fill(2000, &format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}"))
+        .fill(2000, &format!("'', NULL, 'message', 'ready', {LONG_AGO}, {LONG_AGO}"))
         .await;
     world.send("mail", ["locked", "free"]).await;
     let lock = world.lock_row("locked").await;
@@ -604,7 +645,7 @@ async fn p22_a_locked_row_beside_a_backlog_is_passed_over_and_found_again() {
 async fn p22_a_message_that_commits_late_is_found_beside_a_backlog_soon_after_the_database_has_been_slow() {
     let world = World::new().await;
     world
-        .fill(2000, &format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}"))
+        .fill(2000, &format!("'', NULL, 'message', 'ready', {LONG_AGO}, {LONG_AGO}"))
         .await;
     let pool = world.fixture.pool(1).await;
     let mut subscription = Subscription::new(Queue::new(&pool, "billing"), Duration::from_mins(1));

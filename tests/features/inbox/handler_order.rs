@@ -164,7 +164,9 @@ async fn p19_a_lagging_call_that_fails_after_its_message_was_acknowledged_is_ret
     assert_eq!(world.script.count("mail"), 1);
 
     world.script.fix();
-    world.execute("UPDATE idem_inbox SET due_at = 0 WHERE owner = 0").await;
+    world
+        .execute("UPDATE idem_inbox SET due_at = 0 WHERE leased_by = 0")
+        .await;
     world.finish([running]).await;
     assert_eq!(world.applied("mail").await, ["mail ann/0", "mail ann/1"]);
 }

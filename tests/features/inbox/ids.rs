@@ -41,7 +41,7 @@ impl World {
         tx.commit().await.unwrap();
     }
 
-    async fn run_early(&self, state: Waits) {
+    pub(super) async fn run_early(&self, state: Waits) {
         let actions = Actions::new(&self.pool, "tests");
         let filter = Filter::all().state(state);
         let plan = actions.plan_inbox(InboxAction::Run, &filter, 100).await.unwrap();
@@ -359,7 +359,7 @@ async fn p18_a_row_not_found_error_is_still_retried_under_a_custom_retry_policy(
 
 /// Doubles the inbox's rows this many times.
 async fn multiply(world: &World, doublings: u32) {
-    const COLUMNS: &str = "version, queue, handler, message_id, topic, is_fresh, is_redelivered, state, attempt, \
+    const COLUMNS: &str = "version, queue, handler, message_id, topic, kind, list, is_started, is_redelivered, state, attempt, \
         due_at, sent_at, waits_from, size, headers, payload";
     for _ in 0..doublings {
         let double = format!("INSERT INTO idem_inbox ({COLUMNS}) SELECT {COLUMNS} FROM idem_inbox");
@@ -373,7 +373,9 @@ async fn multiply(world: &World, doublings: u32) {
 async fn p18_setting_a_custom_inbox_lease_does_not_limit_the_size_of_the_inbox() {
     let world = World::new().await;
     world.send_for("filler", in_days(1)).await;
-    world.execute("UPDATE idem_inbox SET handler = 'mails'").await;
+    world
+        .execute("UPDATE idem_inbox SET handler = 'mails', kind = 'copy', list = 'copy'")
+        .await;
     multiply(&world, 17).await;
     world.script.fail("book", Fault::Later);
     let routes = world.routes(Waiting::new().lease(Duration::from_secs(30)));

@@ -21,6 +21,7 @@ mod postgres {
     const SERIAL: &str = "bigserial PRIMARY KEY";
     mod batches;
     mod contract;
+    mod due_order;
     mod fairness;
     mod fetching;
     mod generics;
@@ -63,6 +64,7 @@ mod mysql {
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod batches;
     mod contract;
+    mod due_order;
     mod fairness;
     mod fetching;
     mod generics;
@@ -104,6 +106,7 @@ mod sqlite {
     mod batches;
     mod busy_writer;
     mod contract;
+    mod due_order;
     mod fetching;
     mod generics;
     mod ids;

@@ -86,7 +86,9 @@ async fn a_retired_routes_later_messages_are_ignored_while_a_delayed_one_remains
     let findings = running.monitor.health().findings.concat();
     world.send("trial.ending", ["later"]).await;
     delay("later and delayed", 24).await;
-    world.execute("UPDATE idem_inbox SET due_at = 0 WHERE owner = 0").await;
+    world
+        .execute("UPDATE idem_inbox SET due_at = 0 WHERE leased_by = 0")
+        .await;
     world.until_waiting(&[]).await;
     running.stop().await;
     assert_eq!(world.letters().await.len(), 1);

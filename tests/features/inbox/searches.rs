@@ -51,7 +51,7 @@ async fn p23_a_job_that_arrives_alone_costs_one_search_one_lease_and_one_deletio
     let polls = usize::try_from(began.elapsed().as_millis() / 200).unwrap() + 12;
     for (text, most_packets, most_statements) in [
         ("ORDER BY l.due_at, l.id", JOBS + polls, 9),
-        ("is_fresh = 0", JOBS, 13),
+        ("is_started = 1", JOBS, 13),
         ("DELETE ", JOBS, 9),
     ] {
         let is_of_kind = |packet: &&String| packet.contains(text) && packet.contains("idem_inbox");

@@ -1,14 +1,21 @@
 //! Timers that are due in large numbers, that are locked, or whose earlier messages are still in the outbox.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use idem::inbox::{Filter, State as Waits};
+use idem::internal::{NewRow, Wait, lane};
 use idem::operator::{Actions, InboxAction};
 use idem::{Event, Outbox};
+use idem_consume::Service;
+use idem_consume::inbox::Waiting;
+use idem_consume::service::RouteBy;
 use idem_tests::consuming::{setting, until};
 
+use super::Db;
 use super::timers::tomorrow;
-use super::world::{Fault, Running, World, book, end, mail, numbered};
+use super::world::{Fault, Running, Script, World, book, end, mail, numbered};
 
 impl World {
     /// Sends a timer `KEY/timer` for each key, which is not due yet.
@@ -26,13 +33,19 @@ impl World {
 
     /// Makes all timers due at once, or those whose ids match this pattern.
     pub(super) async fn fall_due(&self, ids: &str) {
+        // Times in the same millisecond have no order.
+        tokio::time::sleep(Duration::from_millis(5)).await;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
+        self.fall_due_at(ids, now).await;
+    }
+
+    /// Like `fall_due`, for a time in milliseconds since 1970.
+    pub(super) async fn fall_due_at(&self, ids: &str, time: u128) {
         let update = format!(
-            "UPDATE idem_inbox SET due_at = {now}, sent_at = {now}, waits_from = {now} \
+            "UPDATE idem_inbox SET due_at = {time}, sent_at = {time}, waits_from = {time}, not_before = {time} \
              WHERE state = 'delayed' AND message_id LIKE '{ids}'"
         );
         self.execute(&update).await;
-        // A message of the timer's own millisecond would count as in time.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 
@@ -42,7 +55,8 @@ impl World {
         count.try_into().unwrap()
     }
 
-    async fn publish(&self, events: impl IntoIterator<Item = Event>) {
+    pub(super) async fn publish(&self, events: impl IntoIterator<Item = Event>) {
+        self.assign_tenant();
         Outbox::new(&self.pool).migrate().await.unwrap();
         let mut tx = idem::begin(&self.pool).await.unwrap();
         for event in events {
@@ -91,7 +105,8 @@ async fn p19_many_timers_of_one_key_run_in_the_order_of_their_times_on_two_repli
     let mut tx = idem::begin(&world.pool).await.unwrap();
     world.inbox.send_all(&mut tx, (0..600).rev().map(timer)).await.unwrap();
     tx.commit().await.unwrap();
-    let two_hours_pass = "UPDATE idem_inbox SET due_at = due_at - 7200000, waits_from = waits_from - 7200000";
+    let two_hours_pass = "UPDATE idem_inbox SET due_at = due_at - 7200000, waits_from = waits_from - 7200000, \
+        not_before = not_before - 7200000";
     world.execute(two_hours_pass).await;
 
     world
@@ -247,12 +262,128 @@ async fn p19_held_timers_whose_wake_up_was_lost_run_all_the_same() {
     world.set_timers("end", &keys).await;
     world.fall_due("%").await;
     until("the timers to be held", async || {
-        world.count("due_at = -1").await == 450
+        world.count("awaited_row IS NOT NULL").await == 450
     })
     .await;
 
     world.execute("DELETE FROM idem_inbox WHERE handler = 'books'").await;
     world.until_applied("end", 450).await;
+    running.stop().await;
+}
+
+/// The handler's query only finds a row while some timer is as its sender has left it.
+const BEFORE_THE_LAST_TIMER: Fault = Fault::Needs("SELECT 1 FROM idem_inbox WHERE state = 'delayed' LIMIT 1");
+
+#[tokio::test]
+async fn p22_a_message_for_another_handler_does_not_wait_for_thousands_of_due_timers() {
+    let world = World::new().await;
+    world.script.fail("mail", BEFORE_THE_LAST_TIMER);
+    world.set_timers("end", &numbered("k", 5000)).await;
+    world.fall_due("%").await;
+    world.send("mail", ["other/0"]).await;
+    let service = world.with_payments().on("mail", mail);
+    let running = Running::start(service.rate_of(end, 20, Duration::from_secs(1)));
+    world.until_applied("mail", 1).await;
+    running.stop().await;
+}
+
+impl World {
+    /// Starts a service in which a message for the paused handler `books` waits for each key, and sets their timers.
+    async fn pause_before_timers(&self, service: impl Fn() -> Service<Db, Script>, keys: &[String]) -> Running {
+        let running = self.start_paused(service, "books").await;
+        let wait = Wait {
+            state: Waits::Ready,
+            is_row_missing: false,
+            after: Duration::ZERO,
+            attempt: 1,
+            error: None,
+            held_up_by: None,
+            holds_key: true,
+        };
+        // Store the copies directly, which is much faster.
+        let copy = |key: &String| {
+            let content = (&b"{}"[..], &[][..], SystemTime::now());
+            let lane = lane("billing", "books", key.as_bytes());
+            NewRow::copy(
+                "books",
+                [&format!("{key}/0"), "book"],
+                content,
+                Some(lane),
+                wait.clone(),
+            )
+        };
+        self.inbox.store(keys.iter().map(copy).collect()).await.unwrap();
+        self.set_timers("end", keys).await;
+        running
+    }
+
+    async fn until_held(&self, timers: usize) {
+        until("the timers to be held", async || {
+            self.count("held_up_by IS NOT NULL AND handler = ''").await == timers
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn p22_a_message_for_another_handler_does_not_wait_until_thousands_of_timers_are_held() {
+    let world = World::new().await;
+    world.script.fail("mail", BEFORE_THE_LAST_TIMER);
+    let service = || world.with_payments().on("mail", mail);
+    let first = world.pause_before_timers(service, &numbered("k", 4000)).await;
+    first.stop().await;
+    world.fall_due("%/timer").await;
+    world.send("mail", ["other/0"]).await;
+
+    let running = Running::start(service());
+    world.until_applied("mail", 1).await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn p23_a_timer_is_not_read_again_while_it_is_held() {
+    let world = World::new().await;
+    let reads = Arc::new(AtomicUsize::new(0));
+    let service = || {
+        let reads = Arc::clone(&reads);
+        let by = RouteBy::with(move |message| {
+            reads.fetch_add(1, Relaxed);
+            Ok(message.topic().unwrap_or_default().to_owned())
+        });
+        let routes = world.consumer(Waiting::new().lease(Duration::from_secs(1)));
+        world.service(routes.on("book", book).on("end", end).by(by))
+    };
+    let running = world.start_paused(service, "books").await;
+    let keys = numbered("k", 20);
+    world.send("book", keys.iter().map(|key| format!("{key}/0"))).await;
+    world.set_timers("end", &keys).await;
+    world.fall_due("%/timer").await;
+    world.until_held(20).await;
+
+    let before = reads.load(Relaxed);
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(reads.load(Relaxed), before);
+    running.stop().await;
+}
+
+/// A process checks all held timers in each lease, and not a page of them.
+#[tokio::test]
+async fn p19_a_timer_whose_wake_up_was_lost_among_thousands_runs_within_a_lease() {
+    const LEASE: Duration = Duration::from_secs(30);
+    let world = World::new().await;
+    let service = || {
+        let routes = world.consumer(Waiting::new().lease(LEASE));
+        world.service(routes.on("book", book).on("end", end))
+    };
+    let running = world.pause_before_timers(service, &numbered("k", 4000)).await;
+    world.fall_due("%/timer").await;
+    world.until_held(4000).await;
+
+    world
+        .execute("DELETE FROM idem_inbox WHERE message_id = 'k3999/0'")
+        .await;
+    world.until_applied("end k3999", 1).await;
+    assert_eq!(world.script.count("end"), 1);
     running.stop().await;
 }
 
@@ -270,18 +401,15 @@ async fn burst() {
                 .on("mail", mail)
                 .rate_of(end, 20, Duration::from_secs(1))
         };
-        let running = world.start_paused(service, "books").await;
-        if is_held {
-            let message = |key| (format!("{key}/0"), Event::new("book", &()).key(key));
-            let mut tx = idem::begin(&world.pool).await.unwrap();
-            world.inbox.send_all(&mut tx, keys.iter().map(message)).await.unwrap();
-            tx.commit().await.unwrap();
-            until("the copies", async || world.count("handler = ''").await == 0).await;
+        let running = world.pause_before_timers(service, &keys).await;
+        if !is_held {
+            world.execute("DELETE FROM idem_inbox WHERE handler = 'books'").await;
         }
-        world.set_timers("end", &keys).await;
         let midnight = SystemTime::now() + Duration::from_secs(10);
         let at = midnight.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis();
-        let update = format!("UPDATE idem_inbox SET due_at = {at}, waits_from = {at} WHERE state = 'delayed'");
+        let update = format!(
+            "UPDATE idem_inbox SET due_at = {at}, waits_from = {at}, not_before = {at} WHERE state = 'delayed'"
+        );
         world.execute(&update).await;
         tokio::time::sleep(midnight.duration_since(SystemTime::now()).unwrap() + Duration::from_millis(50)).await;
 

@@ -87,7 +87,7 @@ async fn p19_a_deadline_waits_for_a_paused_handler_which_can_still_cancel_it() {
 }
 
 #[tokio::test]
-async fn p19_timers_join_their_key_in_the_order_of_their_times_and_later_messages_wait_for_them() {
+async fn p19_timers_run_in_the_order_of_their_times_and_later_messages_wait_for_them() {
     let world = World::new().await;
     world.script.fail("book k/0", Fault::Later);
     world.set_timer("k/second", tomorrow()).await;
@@ -243,10 +243,10 @@ async fn p19_timers_that_have_let_messages_pass_take_their_place_again_once_the_
     world.send("book", ["k/order", "k/1", "k/2", "k/3"]).await;
     world.until_called("book k/1", 1).await;
     world
-        .execute("UPDATE idem_inbox SET due_at = 0 WHERE handler = 'payments' AND owner = 0")
+        .execute("UPDATE idem_inbox SET due_at = 0 WHERE handler = 'payments' AND leased_by = 0")
         .await;
     until("the timers to take their place", async || {
-        let passed = sqlx::query("SELECT 1 FROM idem_inbox WHERE is_fresh = 2").fetch_all(&world.pool);
+        let passed = sqlx::query("SELECT 1 FROM idem_inbox WHERE list = 'yielding'").fetch_all(&world.pool);
         passed.await.unwrap().is_empty()
     })
     .await;
@@ -303,7 +303,7 @@ async fn p22_changing_a_timer_that_became_due_during_the_transaction_holds_up_no
         };
         assert!(is_in_time.unwrap());
 
-        // Its neighbour in the index of ids joins its key meanwhile.
+        // Its neighbour in the index of ids runs meanwhile.
         world.move_timer("order-4/timer", SystemTime::now()).await;
         world.until_applied("end order-4/timer", 1).await;
         tx.commit().await.unwrap();
@@ -381,7 +381,7 @@ async fn p22_a_timer_does_not_wait_for_a_handler_that_no_other_message_would_wai
 }
 
 #[tokio::test]
-async fn p19_far_timers_are_not_in_their_keys_queue() {
+async fn p19_timers_that_are_not_due_hold_up_no_message_of_their_key() {
     let world = World::new().await;
     let timer = |id| (id, Event::new("end", &()).key("k").not_before(tomorrow()));
     let mut tx = idem::begin(&world.pool).await.unwrap();
@@ -393,9 +393,6 @@ async fn p19_far_timers_are_not_in_their_keys_queue() {
     world.until_applied("book", 10).await;
     running.stop().await;
 
-    let in_queues = sqlx::query_scalar("SELECT count(*) FROM idem_inbox WHERE lane IS NOT NULL");
-    let in_queues: i64 = in_queues.fetch_one(&world.pool).await.unwrap();
-    assert_eq!(in_queues, 0);
     let groups = Filter::all().groups(&world.pool).await.unwrap();
     assert_eq!((groups[0].state, groups[0].messages), (Waits::Delayed, 10_000));
 }

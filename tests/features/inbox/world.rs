@@ -208,6 +208,11 @@ impl World {
         self.routes(Waiting::new()).on("end", end)
     }
 
+    /// Gives the store the tenant that its service would. Call this before publishing without a service.
+    pub(super) fn assign_tenant(&self) {
+        Tenant::new(self.fixture.name()).unwrap().assign(&self.pool).unwrap();
+    }
+
     /// The tests share a process, so each store has its own tenant.
     pub(super) fn service(&self, routes: Router<Db, Script>) -> Service<Db, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());

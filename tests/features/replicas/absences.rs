@@ -103,7 +103,7 @@ async fn p20_a_handler_goes_on_while_another_program_with_its_wider_route_is_awa
 
     let _wide = world.start("@job paid=first sent=first");
     world
-        .execute("UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0")
+        .execute("UPDATE idem_inbox SET due_at = waits_from WHERE leased_by = 0")
         .await;
     world.ends_with("first", 0..40).await;
 }
@@ -120,7 +120,7 @@ async fn p19_a_handler_keeps_its_order_while_another_program_with_its_wider_rout
 
     let _wide = world.start("@job paid=first sent=first");
     world
-        .execute("UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0 AND due_at IS NOT NULL")
+        .execute("UPDATE idem_inbox SET due_at = waits_from WHERE leased_by = 0 AND due_at IS NOT NULL")
         .await;
     world.ends_with("first", [0, 3, 4]).await;
     assert_eq!(world.applied("first").await, [4, 0, 3]);

@@ -11,7 +11,7 @@ const OLD: &str = "job=first";
 const NEW: &str = "job=first new=second";
 
 /// Saves the time until the workers look at the waiting messages again.
-const WAITS_END: &str = "UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0 AND due_at IS NOT NULL";
+const WAITS_END: &str = "UPDATE idem_inbox SET due_at = waits_from WHERE leased_by = 0 AND due_at IS NOT NULL";
 
 /// Waits until this many messages are stored for the handler `second`.
 async fn until_kept(world: &World, messages: i64) {
@@ -127,7 +127,7 @@ async fn p19_a_timer_without_a_route_holds_no_key_beside_a_web_binary() {
         .unwrap();
     tx.commit().await.unwrap();
     until("its delivery", async || {
-        count(&world, "idem_inbox WHERE is_fresh = 0").await == 1
+        count(&world, "idem_inbox WHERE is_started = 1").await == 1
     })
     .await;
 
@@ -182,7 +182,7 @@ async fn p19_a_job_waits_for_ten_minutes_also_after_its_web_process_has_stopped_
     until("a long wait", async || {
         count(
             &world,
-            "idem_inbox WHERE owner = 0 AND error IS NOT NULL AND due_at > sent_at + 90000",
+            "idem_inbox WHERE leased_by = 0 AND error IS NOT NULL AND due_at > sent_at + 90000",
         )
         .await
             == 1

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds this package's programs against the last release, from the git history, and prints their folder.
+# Builds the shop against the last release, from the git history, and prints its folder.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
@@ -18,5 +18,5 @@ cd "$tree"
 # replace today's. With an example among the targets, the dependencies get the features that they have for the tests.
 sed -i -E 's/^(version = "|idem-[a-z-]+ = \{ version = "=)[^"]+/\10.0.0/' Cargo.toml
 CARGO_BUILD_BUILD_DIR=$target cargo build --target-dir target --workspace --all-features \
-    --bin shop-process --bin subscriptions-process --example quickstart
+    --bin shop-process --example quickstart
 echo "$tree/target/debug"

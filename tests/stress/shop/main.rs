@@ -8,8 +8,8 @@
 
 mod alerts;
 mod backlog;
-mod mixed_deploy;
 mod soak;
 mod speed;
 mod subscriptions;
+mod upgrade;
 mod world;

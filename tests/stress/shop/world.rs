@@ -15,6 +15,8 @@ use sqlx::{AssertSqlSafe, PgPool};
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
+use crate::upgrade::upgrade_inbox;
+
 /// The shop's tables, and triggers that log each shipment and each projection under the order's number. An order that is
 /// shipped before it is placed changes no row, so it is missing from the log.
 pub(crate) const TABLES: &str = "
@@ -61,6 +63,8 @@ pub(crate) enum Fault<'a> {
     Replay,
     /// Stops the process of this number, and starts that program in its place.
     Deploy(usize, &'a Program),
+    /// Stops all processes, upgrades the inbox, and starts that program in their places.
+    Upgrade(&'a Program),
     /// Waits until `audit` has had every order that was sent since its first process was ready.
     AwaitAudit,
 }
@@ -168,12 +172,16 @@ impl World {
             sent: 0,
             sent_before_audit: None,
         };
-        // All three migrate and declare at once.
-        world.processes = (0..3).map(|number| world.process(number)).collect();
-        for process in &mut world.processes {
+        world.start_processes();
+        world
+    }
+
+    /// All three migrate and declare at once.
+    fn start_processes(&mut self) {
+        self.processes = (0..3).map(|number| self.process(number)).collect();
+        for process in &mut self.processes {
             block_in_place(|| process.wait_for("health", |line| line == "stalled: []").len());
         }
-        world
     }
 
     fn has_inbox(&self) -> bool {
@@ -240,6 +248,15 @@ impl World {
                 if program.audits {
                     self.sent_before_audit.get_or_insert(self.sent);
                 }
+            }
+            Fault::Upgrade(program) => {
+                for process in &mut self.processes {
+                    process.signal("TERM");
+                    block_in_place(|| process.wait());
+                }
+                upgrade_inbox(&self.pool).await;
+                self.programs.fill(program.clone());
+                self.start_processes();
             }
             Fault::AwaitAudit => {
                 let before = self.sent_before_audit.unwrap();

@@ -7,6 +7,7 @@ use crate::run::run;
 
 on_each_database! {
     migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchanged
+    migrate_upgrades_an_old_inbox_unless_it_is_only_asked_for_other_tables
     the_printed_service_schema_creates_every_table_that_migrate_would
     commands_suggest_migrate_if_the_claims_table_is_missing
     commands_suggest_migrate_if_the_claims_table_is_outdated
@@ -39,6 +40,21 @@ async fn migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchange
         json,
         json!({"table": "unchanged", "columns_added": [], "index_added": false})
     );
+}
+
+async fn migrate_upgrades_an_old_inbox_unless_it_is_only_asked_for_other_tables(db: Db) {
+    db.sql(match db.kind {
+        Kind::Postgres => include_str!("../../compat/service/data/5930cde/postgres.sql"),
+        Kind::MySql => include_str!("../../compat/service/data/5930cde/mysql.sql"),
+        Kind::Sqlite => include_str!("../../compat/service/data/5930cde/sqlite.sql"),
+    })
+    .await;
+    db.line("migrate --letters").done();
+    assert_eq!(db.number("SELECT count(*) FROM idem_inbox WHERE is_fresh = 1").await, 4);
+
+    assert_eq!(db.line("migrate --json").json()["inbox_rows_converted"], 4);
+    assert_eq!(db.number("SELECT count(*) FROM idem_inbox WHERE version = 2").await, 4);
+    assert!(db.line("migrate").done().ends_with(": up to date\n"));
 }
 
 async fn the_printed_service_schema_creates_every_table_that_migrate_would(db: Db) {

@@ -216,7 +216,9 @@ fn schema_prints_the_librarys_sql_for_each_database() {
     ] {
         let schema = |option: &[&str]| run(&[&["schema", "--database", database], option].concat()).done();
         assert_eq!(schema(&[]), sql);
-        assert_eq!(schema(&["--upgrade"]), upgrade);
+        let of_inbox = schema(&["--upgrade", "--inbox"]);
+        assert!(of_inbox.contains("RENAME COLUMN is_fresh") && !of_inbox.contains("processed_messages"));
+        assert_eq!(schema(&["--upgrade"]), format!("{upgrade}\n{of_inbox}"));
         assert_eq!(schema(&["--archive"]), archive);
     }
     let by_day = run(&["schema", "--by-day", "--url", "postgres://h/db"]);

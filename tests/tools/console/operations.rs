@@ -71,7 +71,7 @@ async fn inbox_messages_can_be_run_or_dropped_unless_a_worker_has_taken_them(sto
     assert_eq!(shown.contains("<b>"), matches!(front, Front::CommandLine(_)));
 
     let question = front.ask(Change::Inbox("drop")).await;
-    execute(store, "UPDATE idem_inbox SET owner = 7 WHERE id = 3").await;
+    execute(store, "UPDATE idem_inbox SET leased_by = 7 WHERE id = 3").await;
     send("late").await;
     question.confirm().await.done(&["permanently", "changed"]);
     let left = idem::inbox::Filter::all().list(&store.pool, 10).await.unwrap();
@@ -88,7 +88,7 @@ async fn inbox_messages_can_be_run_or_dropped_unless_a_worker_has_taken_them(sto
 
 async fn p19_the_inbox_shows_which_handler_blocks_a_waiting_message(store: &Store<Db>, front: &Front) {
     use idem::inbox::{Queue, State};
-    use idem::internal::{NewRow, Wait, held_up_by};
+    use idem::internal::{NewRow, Wait};
     let inbox = Queue::new(&store.pool, "billing");
     inbox.migrate().await.unwrap();
     let wait = Wait {
@@ -96,12 +96,14 @@ async fn p19_the_inbox_shows_which_handler_blocks_a_waiting_message(store: &Stor
         is_row_missing: false,
         after: Duration::from_hours(1),
         attempt: 1,
-        error: Some(held_up_by("mails")),
+        error: None,
+        held_up_by: None,
         holds_key: true,
     };
     let content = (&b"{}"[..], &[][..], std::time::SystemTime::now());
     let copy = NewRow::copy("books", ["evt-2", "ended"], content, Some(7), wait);
     inbox.put(&[copy]).await.unwrap();
+    execute(store, "UPDATE idem_inbox SET held_up_by = 'mails'").await;
     if let Front::Console(site) = front {
         for page in ["/inbox", "/message?id=evt-2"] {
             site.get(page).await.has(200, &["Held up by", "handler=mails"]);

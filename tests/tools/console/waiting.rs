@@ -167,7 +167,7 @@ fn logs_hide_message_data_under_the_global_options_but_not_under_the_consoles_op
 /// They also work when the count of those messages fails.
 #[tokio::test]
 async fn pages_do_not_scan_all_delayed_messages() {
-    const COLUMNS: &str = "version, queue, handler, message_id, topic, is_fresh, is_redelivered, state, attempt, \
+    const COLUMNS: &str = "version, queue, handler, message_id, topic, kind, list, is_started, is_redelivered, state, attempt, \
         due_at, sent_at, waits_from, size, headers, payload";
     let store = store().await;
     send(&store, "due", Event::new("card", &())).await;

@@ -4,6 +4,7 @@ use idem::Backend;
 use idem::doctor::Severity;
 use idem::retention::Handler as Declared;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::sync::OnceCell;
 
 use crate::consumer::hazards::unordered_queue;
@@ -15,6 +16,9 @@ use crate::service::id_change::IdChange;
 use crate::service::lifecycle::LoopError;
 use crate::service::router::Router;
 use crate::service::start::judge::{Judge, at_start};
+
+/// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
+pub(in crate::service) const BROKERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Refuses an order that a router's queue cannot keep. This contacts no server, so nothing has been created yet.
 pub(in crate::service) fn check_orders<DB: Backend, S>(routers: &[Router<DB, S>], judge: &Judge) -> Result<(), Error> {
@@ -68,15 +72,26 @@ impl<DB: Backend> CheckedLoop<DB> {
         Ok(())
     }
 
+    /// Like [`check`](Self::check), but passes if the queue would have to be declared first.
+    pub(super) async fn check_without_declaring(&self) -> Result<(), LoopError> {
+        if self.read_settings().await.is_ok_and(|info| !info.is_undeclared) {
+            self.check().await?;
+        }
+        Ok(())
+    }
+
+    async fn read_settings(&self) -> Result<doctor::RedeliveryInfo, Error> {
+        let runner = &self.runner;
+        let name = &runner.shared.settlement.status.consumer;
+        examine(name, &*runner.broker, &runner.reader, runner.is_ordered.load(Relaxed)).await
+    }
+
     /// Reads the broker's settings, and compares them with the handlers'. Fails on a finding that is an error and is
     /// not waived, and shows the others in the health.
     async fn examine(&self) -> Result<(), Error> {
-        let Runner {
-            broker, reader, shared, ..
-        } = &self.runner;
+        let shared = &self.runner.shared;
         let name = &shared.settlement.status.consumer;
-        let is_ordered = self.runner.is_ordered.load(Relaxed);
-        let mut info = examine(name, &**broker, reader, is_ordered).await;
+        let mut info = self.read_settings().await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
             // Show now why the broker is unreachable, because the next step may wait long for it.
             if let Err(error @ Error::Broker { .. }) = &info {
@@ -87,7 +102,7 @@ impl<DB: Backend> CheckedLoop<DB> {
             // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
             // that it had prefetched.
             self.declared.get_or_try_init(|| self.runner.declare()).await?;
-            info = examine(name, &**broker, reader, is_ordered).await;
+            info = self.read_settings().await;
         }
 
         // If the settings cannot be read, fail, unless the user has waived this check.

@@ -1,7 +1,7 @@
 //! Creates a service's tables, and checks that its database suits it.
 
 use idem::doctor::Severity;
-use idem::internal::{FinishedMessages, Program, QueueName, Source};
+use idem::internal::{FinishedMessages, Program, QueueName};
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
 use idem::replicas::{Consumer, Replicas};
@@ -35,20 +35,26 @@ const ABOUT_THE_PAST: [&str; 16] = [
     "prune-lag",
 ];
 
-/// Creates the tables and runs the doctor, once. Returns `Some` with the reason if a check could not run, and has to be
-/// repeated.
-pub(super) async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<String>, Error> {
+/// Creates the tables of claims and dead letters, and those of the outbox if the service publishes.
+pub(super) async fn create_tables<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
+    if !settings.migrates {
+        return Ok(());
+    }
+    let pool = &settings.pool;
+    DeadLetters::new(pool).migrate().await.map_err(Error::Database)?;
+    if !matches!(settings.events, Events::Nobody) {
+        Outbox::new(pool).migrate().await.map_err(Error::Database)?;
+    }
+    Ok(())
+}
+
+/// Runs the doctor, once. Returns `Some` with the reason if a check could not run, and has to be repeated.
+pub(super) async fn check_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<String>, Error> {
     let pool = &settings.pool;
     let judge = Judge::new(settings);
     let letters = DeadLetters::new(pool);
     let outbox = Outbox::new(pool);
     let publishes = !matches!(settings.events, Events::Nobody);
-    if settings.migrates {
-        letters.migrate().await.map_err(Error::Database)?;
-        if publishes {
-            outbox.migrate().await.map_err(Error::Database)?;
-        }
-    }
 
     // Try a write before the doctor's checks. During a failover the server is read-only for a while. Startup should
     // then wait and retry, but the doctor would report a wrong setting. No dead letter has the id 0, so this statement
@@ -115,10 +121,14 @@ pub(super) async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result
     }
 }
 
-/// Creates the inbox's table or checks that it exists, if any consumer needs it, or a web process sends there.
+/// Whether any consumer needs the inbox, or a web process sends there.
+pub(super) fn uses_inbox<DB: Backend>(settings: &Settings<DB>, program: &Program) -> bool {
+    program.sources.iter().any(|source| source.has_inbox) || !settings.inboxes_for_workers.is_empty()
+}
+
+/// Creates the inbox's table or checks that it exists, if the service uses it.
 pub(super) async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, program: &Program) -> Result<(), Error> {
-    let with_inbox: Vec<&Source> = program.sources.iter().filter(|source| source.has_inbox).collect();
-    if with_inbox.is_empty() && settings.inboxes_for_workers.is_empty() {
+    if !uses_inbox(settings, program) {
         return Ok(());
     }
 
@@ -133,7 +143,11 @@ pub(super) async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, program:
     let Err(error) = prepared.await else {
         return Ok(());
     };
-    match with_inbox.iter().find(|source| !source.has_chosen) {
+    match program
+        .sources
+        .iter()
+        .find(|source| source.has_inbox && !source.has_chosen)
+    {
         Some(source) if !is_away(&error) => Err(Error::Settings(format!(
             "the failed messages of `{}` wait in the inbox, whose table cannot be used: {}. To do without it, call \
              `.wait_at_broker()` on the `Consumer`",

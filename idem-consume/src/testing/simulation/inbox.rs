@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::failures::ID_HEADER;
-use idem::internal::{FirstCopy, held_up_by};
+use idem::internal::FirstCopy;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -392,14 +392,25 @@ impl Settle for Lease {
             copy.key = None;
         }
         let mut state = self.world.state();
-        // Check that a message waiting for `mail` never blocks `bill`, because every message for `mail` is for `bill`
-        // too. If `mail` is routed with `on_lagging`, it must block no handler at all.
-        let is_independent = copy.handler == BILL || state.ledger().lagging.contains(&MAIL);
-        state.require(!is_independent || error != Some(&held_up_by(MAIL)), || {
-            format!("`mail` holds up message {} for `{}`", copy.number, copy.handler)
-        });
         state.record(format!("copy {} waits again: {wait:?}, {error:?}", self.position));
         state.ledger().copies.insert(self.position, copy);
+    }
+
+    fn wait_for_handler(&self, wait: Wait, handler: &str) {
+        // Check that a message waiting for `mail` never blocks `bill`, because every message for `mail` is for `bill`
+        // too. If `mail` is routed with `on_lagging`, it must block no handler at all.
+        let mut state = self.world.state();
+        let ledger = state.ledger();
+        let is_for_bill = ledger
+            .copies
+            .get(&self.position)
+            .is_some_and(|copy| copy.handler == BILL);
+        let is_independent = is_for_bill || ledger.lagging.contains(&MAIL);
+        state.require(!is_independent || handler != MAIL, || {
+            format!("`mail` holds up copy {}", self.position)
+        });
+        drop(state);
+        self.wait_again(wait, Some(handler));
     }
 
     fn forward<'a>(&'a self, _: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {

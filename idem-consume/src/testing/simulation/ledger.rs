@@ -206,6 +206,7 @@ impl Ledger {
         }
         Some(FirstCopy {
             position,
+            waits_from: 0,
             has_failed: !matches!(
                 copy.reason,
                 WaitReason::Ready | WaitReason::Busy | WaitReason::Behind | WaitReason::Sibling

@@ -59,9 +59,14 @@ impl World {
 
     async fn release_timer(&self, number: usize, service: &ServiceParts, safeguards: Safeguards) {
         let key = [self.state().messages[number].key];
-        let timer = Received::new([u8::try_from(number).unwrap_or_default()]);
+        let message = Received::new([u8::try_from(number).unwrap_or_default()]);
+        let timer = crate::brokers::Timer {
+            message: &message,
+            key: &key,
+            time: 0,
+        };
         let asked_at = tokio::time::Instant::now();
-        let Ok(wait) = service.wait_of_timer(&timer, &key).await else {
+        let Ok(wait) = service.wait_of_timer(timer).await else {
             return;
         };
         let mut state = self.state();

@@ -12,6 +12,8 @@ pub(crate) struct TableSyntax {
     pub(crate) before_outbox: &'static str,
     /// A query that returns a row if the table with this name exists.
     pub(crate) find: fn(&str) -> String,
+    /// A query with the column `name`, which lists the columns of the table with this name.
+    pub(crate) columns: fn(&str) -> String,
     /// A query with the column `name`, which lists the database's tables. It includes those outside the search path.
     #[cfg_attr(
         not(feature = "declarations"),

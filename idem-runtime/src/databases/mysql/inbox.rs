@@ -20,14 +20,21 @@ impl InboxQueries for sqlx::MySql {
         // Force the index, because MariaDB may otherwise search only by queue and handler, and then read all their
         // rows.
         due_index: DUE_INDEX,
-        order_of_sleepers: "id",
+        order_by_id: |_| "id".to_owned(),
         compare_position: |operator, due_at, id| {
             let strict = operator.trim_end_matches('=');
             format!("(due_at {strict} {due_at} OR (due_at = {due_at} AND id {operator} {id}))")
         },
         has_id: |ids| one_of("id", ids),
-        lane: |lane| lane.to_string(),
-        headers_contain: |text| format!("instr(headers, _binary'{text}') > 0"),
+        outer_lane: "l.lane",
+        seek_id: |id, value| format!("{id} = {value}"),
+        list_table: |names| {
+            let rows = Vec::from_iter(names.iter().map(|name| format!("SELECT _binary'{name}' AS name")));
+            format!("({}) AS lists", rows.join(" UNION ALL "))
+        },
+        with_place: |time, number| format!("concat(lpad({time}, 19, '0'), lpad(h.id, 19, '0'), {number})"),
+        without_place: |value| format!("CAST(substr({value}, 39) AS SIGNED)"),
+        upgrade: include_str!("inbox_upgrade.sql"),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| {
             format!("{ALLOW} UPDATE {} SET {assignments} WHERE i.size >= 0", unlocked(rows))

@@ -43,6 +43,13 @@ impl Schema for sqlx::MySql {
         done.and(unbound.map(drop))
     }
 
+    async fn alter_table(conn: &mut MySqlConnection, statement: &str) -> sqlx::Result<()> {
+        sqlx::raw_sql(BOUND).execute(&mut *conn).await?;
+        let done = alter(conn, statement).await;
+        let unbound = sqlx::raw_sql(UNBOUND).execute(conn).await;
+        done.and(unbound.map(drop))
+    }
+
     async fn locate_format(_: &mut MySqlConnection) -> sqlx::Result<Record> {
         Ok(Record::Found("idem_format".to_owned(), None))
     }
@@ -81,12 +88,32 @@ async fn change(conn: &mut MySqlConnection) -> sqlx::Result<()> {
     Ok(())
 }
 
+/// Runs an ALTER TABLE that has each clause on a line of its own. A program's own migration may have given an index another name,
+/// and MySQL has no "IF EXISTS" for dropping one. So if the index is missing, the statement runs again without that clause.
+async fn alter(conn: &mut MySqlConnection, statement: &str) -> sqlx::Result<()> {
+    /// `ER_CANT_DROP_FIELD_OR_KEY`
+    const NOTHING_TO_DROP: u16 = 1091;
+    let mut lines: Vec<&str> = statement.lines().collect();
+    let mut retry = DdlRetry::new();
+    while let Err(error) = sqlx::raw_sql(AssertSqlSafe(lines.join("\n"))).execute(&mut *conn).await {
+        let drop = lines.iter().position(|line| line.trim_start().starts_with("DROP KEY"));
+        if let Some(drop) = drop.filter(|_| number(&error) == Some(NOTHING_TO_DROP)) {
+            lines.remove(drop);
+        } else if !retry.allows(&error).await {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+fn number(error: &sqlx::Error) -> Option<u16> {
+    let error = error.as_database_error()?;
+    error.try_downcast_ref().map(MySqlDatabaseError::number)
+}
+
 /// Whether the error reports a duplicate name of a column or of an index.
 fn is_there(error: &sqlx::Error) -> bool {
-    error
-        .as_database_error()
-        .and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>())
-        .is_some_and(|error| matches!(error.number(), 1060 | 1061))
+    matches!(number(error), Some(1060 | 1061))
 }
 
 /// Inserts each gate of the outbox that is missing. It looks first, because an INSERT needs a right that most users lack,

@@ -71,6 +71,10 @@ impl Schema for Postgres {
         change(conn, &index.put_into(&statements)).await
     }
 
+    async fn alter_table(conn: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
+        change(conn, statements).await
+    }
+
     /// Replaces the default `now()` of `processed_at` in older tables, which is the start of the transaction. Tables of
     /// other owners are skipped: only the owner may change the default, and this release does not depend on it.
     async fn upgrade_defaults(conn: &mut PgConnection) -> sqlx::Result<()> {

@@ -8,12 +8,23 @@ impl InboxQueries for sqlx::Sqlite {
         by_index: "",
         seek: "",
         due_index: "",
-        order_of_sleepers: "due_at, id",
+        order_by_id: |null_column| format!("{null_column}, id"),
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id: |ids| one_of("id", ids),
         // Without the cast's affinity, SQLite sorts all rows of the lane to find its first.
-        lane: |lane| format!("CAST({lane} AS integer)"),
-        headers_contain: |text| format!("instr(headers, CAST('{text}' AS blob)) > 0"),
+        outer_lane: "CAST(l.lane AS integer)",
+        seek_id: |id, value| format!("{id} = {value}"),
+        list_table: |names| {
+            let rows = Vec::from_iter(
+                names
+                    .iter()
+                    .map(|name| format!("SELECT CAST('{name}' AS text) AS name")),
+            );
+            format!("({}) AS lists", rows.join(" UNION ALL "))
+        },
+        with_place: |time, number| format!("printf('%019d%019d%d', {time}, h.id, {number})"),
+        without_place: |value| format!("CAST(substr({value}, 39) AS integer)"),
+        upgrade: include_str!("inbox_upgrade.sql"),
         skip_locked: "",
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
         delete_unlocked: delete,

@@ -74,6 +74,19 @@ impl Schema for Sqlite {
         transaction.commit().await
     }
 
+    async fn alter_table(conn: &mut SqliteConnection, statements: &str) -> sqlx::Result<()> {
+        let begin = SqlSafeStr::into_sql_str("BEGIN IMMEDIATE");
+        let mut transaction: Transaction<'_, Sqlite> = Transaction::begin(conn, Some(begin)).await?;
+        if let Err(error) = sqlx::raw_sql(AssertSqlSafe(statements))
+            .execute(&mut *transaction)
+            .await
+        {
+            transaction.rollback().await?;
+            return Err(error);
+        }
+        transaction.commit().await
+    }
+
     async fn locate_format(conn: &mut SqliteConnection) -> sqlx::Result<Record> {
         let databases = found(conn, "processed_messages").await?;
         let database = databases.first().map_or("main", String::as_str);

@@ -15,12 +15,10 @@ use crate::backend::Backend;
 use crate::backend::syntax::or_null;
 use crate::backend::tables::optional::FINISHED_TABLE;
 use crate::event::draft::Event;
-use crate::event::headers::{CAUSATION_ID, EVENT_KEY, from_key};
+use crate::event::headers::{CAUSATION_ID, from_key};
 use crate::features::inbox::row::{NewRow, hash_of_key, shown};
 use crate::features::inbox::wait::LONGEST;
 use crate::message::key::MAX_KEY_BYTES;
-use crate::protocol::letter::progress::decode_headers;
-use crate::util::decode::exact_header;
 
 /// The `outcome` of a cancellation's row. Its `message_id`, `message_type` and `key_hash` are those of the cancelled message, and
 /// its `payload` is the id of the message that has cancelled it. It has no type if nothing was removed. Its `sent_at` is when that
@@ -60,14 +58,13 @@ pub(super) struct Cancellations {
 impl Removed {
     /// Reads the first of the inbox's rows that meet the condition.
     pub(super) async fn read<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx::Result<Option<Self>> {
-        let select = format!("SELECT topic, headers FROM idem_inbox WHERE {condition} LIMIT 1");
+        let select = format!("SELECT topic, ordering_key FROM idem_inbox WHERE {condition} LIMIT 1");
         let Some(row) = DB::query(conn, select).await?.rows.pop() else {
             return Ok(None);
         };
-        let (headers, _) = decode_headers(&row.optional_bytes(1)?.unwrap_or_default());
         Ok(Some(Self {
             topic: row.text(0)?,
-            key_hash: exact_header(&headers, EVENT_KEY).map(hash_of_key),
+            key_hash: row.optional_text(1)?.map(|key| hash_of_key(key.as_bytes())),
         }))
     }
 }
@@ -152,7 +149,7 @@ impl Caller {
         }
         let mut wanted = Vec::new();
         for row in rows {
-            if row.is_delayed()
+            if row.not_before().is_some()
                 && let Some(later) = self.cancellations::<DB>(conn, queue, &row.id).await?.later
             {
                 note_removal::<DB>(conn, queue, &row, &later).await?;

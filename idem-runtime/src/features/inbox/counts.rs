@@ -8,6 +8,7 @@ use crate::backend::inbox::next_name;
 use crate::error::Error;
 use crate::features::background::poll::{self, Question, exists};
 use crate::features::inbox::entry::State;
+use crate::features::inbox::lists::STARTED;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::statements::{numbers, read, run, run_by_index};
 use crate::protocol::autonomous;
@@ -16,8 +17,9 @@ use crate::protocol::connection::ConnectionGuard;
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
-    /// Fails if the table is missing, or may not be read. It reads no row.
+    /// Fails if the table is missing, may not be read, or has to be upgraded.
     pub async fn check_table(&self) -> Result<(), Error> {
+        self.require_upgraded().await?;
         let select = "SELECT id FROM idem_inbox WHERE 1 = 0".to_owned();
         run(&self.pool, &[select]).await.map(drop)
     }
@@ -54,13 +56,28 @@ impl<DB: Backend> Queue<DB> {
         Ok(counts.into_iter().map(i64::unsigned_abs).sum())
     }
 
-    /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Postdated`].
+    /// Whether a message, or one of these handlers' copies, is in the state [`State::Postdated`]. It reads only the first rows of each.
     pub async fn has_postdated_rows(&self, handlers: &[&str]) -> Result<bool, Error> {
-        let select = |handler: &&str| format!("SELECT 1 FROM {} LIMIT 1", self.postdated_rows(handler));
-        let selects: Vec<String> = [""].iter().chain(handlers).map(select).collect();
+        let mut sources = vec![self.postdated_among_undelayed()];
+        sources.extend([""].iter().chain(handlers).map(|handler| self.postdated_rows(handler)));
+        let selects: Vec<String> = sources
+            .iter()
+            .map(|rows| format!("SELECT 1 FROM {rows} LIMIT 1"))
+            .collect();
         Ok(!run_by_index(&self.pool, &[selects.join("; ")]).await?.rows.is_empty())
     }
 
+    /// Finds the postdated rows that many delayed messages hide from [`postdated_rows`](Self::postdated_rows).
+    fn postdated_among_undelayed(&self) -> String {
+        format!(
+            "(SELECT waits_from, state, queue FROM idem_inbox WHERE list IN ('message', 'event', '{STARTED}') \
+               ORDER BY list, lane LIMIT 1000) AS next_rows WHERE queue = {} AND {}",
+            DB::SYNTAX.literal(self.name()),
+            State::is_postdated(DB::SYNTAX)
+        )
+    }
+
+    /// Finds the postdated rows among those that will be due next, whatever backlog there is.
     fn postdated_rows(&self, handler: &str) -> String {
         format!(
             "(SELECT waits_from, state FROM idem_inbox {} WHERE {} AND due_at > (SELECT {}) \
@@ -83,6 +100,7 @@ impl<DB: Backend> Queue<DB> {
         let mut questions = vec![
             Question::new(every, exists(&copies)),
             Question::new(every * 3, exists(&self.postdated_rows(""))),
+            Question::new(every * 3, exists(&self.postdated_among_undelayed())),
         ];
         if let Some(select) = DB::INBOX.oldest_snapshot {
             questions.push(Question::new(every * 6, format!("EXISTS ({select})")));

@@ -13,10 +13,8 @@ use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
 use crate::features::inbox::ranges;
 use crate::features::inbox::statements::{MOST_IDS, numbers, read, run, run_by_index};
-use crate::features::inbox::timers::HELD;
 use crate::message::tombstone::time_of;
 use crate::protocol::connection::ConnectionGuard;
-use crate::util::copies::holder;
 
 /// The stored state of a row whose handler failed because a query found no row. Operators see it as [`State::Failed`].
 pub(super) const MISSING_ROW: &str = "missing_row";
@@ -84,8 +82,8 @@ impl State {
     fn expression(sql: &Syntax) -> String {
         format!(
             "CASE WHEN {} THEN 'postdated' \
-             WHEN due_at IS NULL OR due_at = {HELD} THEN 'behind' WHEN due_at > {now} THEN \
-               CASE WHEN owner <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
+             WHEN due_at IS NULL THEN 'behind' WHEN due_at > {now} THEN \
+               CASE WHEN leased_by <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
              WHEN state = 'outage' THEN state ELSE 'ready' END",
             Self::is_postdated(sql),
             now = sql.now
@@ -129,7 +127,7 @@ pub struct Entry {
     pub due: Option<SystemTime>,
     /// The handler's last error.
     pub error: Option<String>,
-    /// For a copy that is [behind](State::Behind) an earlier message of another handler, that handler's `consumer`.
+    /// For a copy or a delayed message that is [behind](State::Behind) an earlier message of another handler, that handler's `consumer`.
     pub held_up_by: Option<String>,
 }
 
@@ -164,7 +162,7 @@ impl Entry {
 
     pub(crate) fn select(sql: &Syntax, filter: &Filter, limit: usize) -> String {
         format!(
-            "SELECT id, queue, handler, message_id, topic, {}, attempt, nullif(due_at, {HELD}), error FROM idem_inbox WHERE {} \
+            "SELECT id, queue, handler, message_id, topic, {}, attempt, due_at, error, held_up_by FROM idem_inbox WHERE {} \
              ORDER BY id LIMIT {}",
             State::expression(sql),
             filter.condition(sql),
@@ -175,17 +173,6 @@ impl Entry {
     /// Reads a row of the query that [`select`](Self::select) builds.
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let state = State::read(row, 5)?;
-        let mut error = row.optional_text(8)?;
-        let mut held_up_by = None;
-        if let Some(handler) = error.as_deref().and_then(holder) {
-            // The column `error` holds no error here, but the name of another handler that has to process an earlier
-            // message of this key first. Report that handler only while the row still waits for it, because the text
-            // stays in the column after the wait ends.
-            if state == State::Behind {
-                held_up_by = Some(handler.to_owned());
-            }
-            error = None;
-        }
         Ok(Self {
             position: row.number(0)?,
             queue: row.text(1)?,
@@ -196,8 +183,9 @@ impl Entry {
             state,
             attempt: row.count(6)?,
             due: row.optional_number(7)?.map(time_of),
-            error,
-            held_up_by,
+            error: row.optional_text(8)?,
+            // The name stays in the column while the row is due or running.
+            held_up_by: row.optional_text(9)?.filter(|_| state == State::Behind),
         })
     }
 }
@@ -232,7 +220,7 @@ impl Group {
     pub(super) fn select_from(sql: &Syntax, table: &str, is_cut: &str, condition: &str) -> String {
         let now = sql.now;
         format!(
-            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(nullif(due_at, {HELD})), max(is_cut), \
+            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at), max(is_cut), \
                max(CASE WHEN state = 'snoozed' THEN 1 ELSE 0 END) \
              FROM (SELECT queue, handler, state, waits_from, due_at, {is_cut} AS is_cut, {} AS present \
                FROM {table} WHERE {condition}) AS i \
@@ -298,7 +286,7 @@ impl Filter {
     /// Only the rows in these lanes.
     #[cfg(feature = "effects")]
     pub(crate) fn lanes(mut self, lanes: impl IntoIterator<Item = i64>) -> Self {
-        self.conditions.and(one_of("lane", lanes));
+        self.conditions.and(super::lists::in_lanes(lanes));
         self
     }
 

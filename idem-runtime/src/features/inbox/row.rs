@@ -9,7 +9,7 @@ use crate::error::letter::MAX_LETTER_BYTES;
 use crate::event::draft::{Event, label};
 use crate::event::id::key_hash;
 use crate::features::inbox::entry::State;
-use crate::features::inbox::rank::FRESH;
+use crate::features::inbox::lists::{Kind, UNORDERED, lane};
 use crate::features::inbox::wait::{LONGEST, Wait};
 use crate::features::outbox::Outgoing;
 use crate::message::invalid_event::InvalidEvent;
@@ -19,21 +19,14 @@ use crate::message::tombstone::time_of;
 use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers};
 use crate::util::decode::{EVENT_KEY, exact_header};
 
-/// The layout of the rows that this release writes and takes.
-pub(super) const VERSION: u32 = 1;
+/// The number of the last [migration](super::migrations), which each row has in its column `version`.
+pub(super) const VERSION: u32 = 2;
 
 /// The header that tells a job from an event and a webhook.
 pub const JOB: &str = "idem-job";
 
 /// The header that says when a delayed message was sent, in milliseconds since 1970. Its row's `sent_at` is when it becomes due.
 pub(crate) const SENT_AT: &str = "idem-sent-at";
-
-/// Returns a row's lane: the hash that rows share if they have to run one after the other. If two keys collide, they
-/// merely wait for each other.
-#[must_use]
-pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
-    key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
-}
 
 /// Returns the hash under which `idem_finished` has the messages with this ordering key.
 pub(crate) fn hash_of_key(key: &[u8]) -> i64 {
@@ -53,6 +46,7 @@ pub struct NewRow {
     handler: String,
     pub(super) id: String,
     pub(super) topic: String,
+    ordering_key: Option<String>,
     pub(super) lane: Option<i64>,
     headers: Vec<u8>,
     pub(super) payload: Vec<u8>,
@@ -69,9 +63,10 @@ pub struct NewRow {
 #[derive(Debug, Clone)]
 enum Timing {
     Now,
+    /// An event that is relayed now.
+    Relayed,
+    /// A delayed message with this time, which may have passed.
     At(i64),
-    /// A delayed message that is due, and so joins its key's lane at once.
-    DueTimer,
     /// A message that is stored for one handler to process later: why and how long it waits, and when it was sent.
     After(Wait, SystemTime),
 }
@@ -80,8 +75,8 @@ impl NewRow {
     /// The most bytes in a row that every database takes. Only webhooks and their copies may be larger.
     pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
 
-    const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, owner, state, \
-        attempt, is_redelivered, error, sent_at, waits_from, due_at, size, headers, payload";
+    const COLUMNS: &str = "version, queue, handler, message_id, topic, ordering_key, lane, kind, list, is_started, leased_by, \
+        state, attempt, is_redelivered, error, sent_at, waits_from, due_at, not_before, size, headers, payload";
 
     /// A message with the producer's id.
     ///
@@ -121,15 +116,8 @@ impl NewRow {
         let sent = not_before.map(|_| milliseconds(SystemTime::now()).to_string());
         let sent = sent.as_deref().map(|time| (SENT_AT, time));
         let mut message = Self::marked(queue, &Outgoing::from_row(row), &[mark, sent]);
-        match not_before {
-            Some(time) if message.lane.is_some() && time_of(time) <= SystemTime::now() => {
-                message.timing = Timing::DueTimer;
-            }
-            Some(time) => {
-                message.timing = Timing::At(time);
-                message.lane = None;
-            }
-            None => {}
+        if let Some(time) = not_before {
+            message.timing = Timing::At(time);
         }
         Ok(message)
     }
@@ -138,7 +126,10 @@ impl NewRow {
     #[must_use]
     pub fn of_event(queue: &str, event: &Outgoing) -> Self {
         let sent = event.not_before.map(|_| milliseconds(event.published_at()).to_string());
+        // The relay sends a delayed event once it is due. With a key, it has to wait like any other timer.
+        let is_timer = event.not_before.is_some() && event.key().is_some();
         Self {
+            timing: if is_timer { Timing::At(0) } else { Timing::Relayed },
             published_at: event.key().and(event.time()),
             ..Self::marked(queue, event, &[sent.as_deref().map(|time| (SENT_AT, time))])
         }
@@ -154,14 +145,11 @@ impl NewRow {
             handler: String::new(),
             id: event.id().to_owned(),
             topic: event.topic().to_owned(),
+            ordering_key: event.key().map(str::to_owned),
             lane: event.key().map(|key| lane(queue, "", key.as_bytes())),
             headers: encode_headers(&headers),
             payload: event.payload().to_vec(),
-            timing: if event.not_before.is_some() && event.key().is_some() {
-                Timing::DueTimer
-            } else {
-                Timing::Now
-            },
+            timing: Timing::Now,
             owner: 0,
             has_waited: false,
             published_at: None,
@@ -177,7 +165,8 @@ impl NewRow {
             handler: handler.to_owned(),
             id: shown(id, MAX_KEY_BYTES),
             topic: shown(topic, 255),
-            lane: if wait.holds_key { lane } else { None },
+            ordering_key: None,
+            lane,
             headers: encode_headers(headers),
             payload: payload.to_vec(),
             timing: Timing::After(wait, sent),
@@ -185,6 +174,13 @@ impl NewRow {
             has_waited: false,
             published_at: None,
         }
+    }
+
+    /// Records a copy's ordering key as text. Only a key that no timer can have is changed by that.
+    #[must_use]
+    pub fn with_key(self, key: Option<&[u8]>) -> Self {
+        let ordering_key = key.map(|key| shown(&String::from_utf8_lossy(key), MAX_KEY_BYTES));
+        Self { ordering_key, ..self }
     }
 
     /// Says whether the copied message came from an inbox. If so, this row's waiting time counts from when the message
@@ -207,15 +203,20 @@ impl NewRow {
         self.handler.is_empty() && self.not_before().is_none_or(|time| time <= SystemTime::now())
     }
 
-    /// Whether its sender has given it a time, which may have passed.
-    pub(super) fn is_delayed(&self) -> bool {
-        matches!(self.timing, Timing::At(_) | Timing::DueTimer)
-    }
-
+    /// The time that its sender has given it, which may have passed.
     pub(super) fn not_before(&self) -> Option<SystemTime> {
         match self.timing {
             Timing::At(time) => Some(time_of(time)),
-            Timing::Now | Timing::DueTimer | Timing::After(..) => None,
+            Timing::Now | Timing::Relayed | Timing::After(..) => None,
+        }
+    }
+
+    fn kind(&self) -> Kind {
+        match self.timing {
+            Timing::Now => Kind::Message,
+            Timing::Relayed => Kind::Event,
+            Timing::At(_) => Kind::Delayed,
+            Timing::After(..) => Kind::Copy,
         }
     }
 
@@ -245,99 +246,117 @@ impl NewRow {
 
     /// Returns the INSERT of these rows.
     pub(crate) fn insert(sql: &Syntax, queue: &str, rows: Vec<Self>) -> Statement {
-        let into = format!("idem_inbox ({})", Self::COLUMNS);
-        let now = sql.now;
-        let ready = State::Ready.name();
-        // MySQL parses and sets up each row's expressions, so read the clock only once in each.
-        let sent_at = if sql.reads_earlier_columns { "sent_at" } else { now };
-
         // The server sets up each expression again for each execution, so the usual messages get a shorter statement.
-        let are_due = rows.iter().all(|row| matches!(row.timing, Timing::Now));
-        let has_events = rows.iter().any(|row| row.published_at.is_some());
-        let columns = |_, row: &[String]| {
-            let [queue, id, topic, lane, size, headers, payload, wait @ ..] = row else {
-                return String::new();
-            };
-            let [
-                handler,
-                owner,
-                state,
-                attempt,
-                is_redelivered,
-                error,
-                at,
-                sent,
-                since,
-                after,
-            ] = wait
-            else {
-                let waits_from = match wait {
-                    [since] => &format!("CASE WHEN {since} < {sent_at} THEN {since} ELSE {sent_at} END"),
-                    _ => sent_at,
-                };
-                return format!(
-                    "{VERSION}, {queue}, '', {id}, {topic}, {lane}, {FRESH}, 0, '{ready}', 1, 0, NULL, {now}, {waits_from}, \
-                     {sent_at}, {size}, {headers}, {payload}"
-                );
-            };
-            // A time in the past means now.
-            let start = format!("CASE WHEN {now} < {at} THEN {at} ELSE {now} END");
-            format!(
-                "{VERSION}, {queue}, {handler}, {id}, {topic}, {lane}, {FRESH}, {owner}, {state}, {attempt}, {is_redelivered}, \
-                 {error}, coalesce({sent}, {start}), CASE WHEN {since} < {now} THEN {since} ELSE {start} END, \
-                 {start} + {after}, {size}, {headers}, {payload}"
-            )
-        };
+        let are_messages = rows.iter().all(|row| row.kind() == Kind::Message);
+        let are_due = rows.iter().all(|row| matches!(row.kind(), Kind::Message | Kind::Event));
         let rows = rows.into_iter().map(|row| {
-            let wait = match (are_due, has_events) {
-                (true, false) => Vec::new(),
-                (true, true) => vec![Value::Number(row.published_at)],
-                (false, _) => row.wait_values(),
+            let timing = if are_messages {
+                Vec::new()
+            } else if are_due {
+                vec![Value::key(row.kind().name()), Value::Number(row.published_at)]
+            } else {
+                row.timing_values()
             };
-            row.into_values(queue, wait)
+            row.into_values(queue, timing)
         });
-        (sql.insert)(&into, rows.collect(), &columns)
+        let into = format!("idem_inbox ({})", Self::COLUMNS);
+        (sql.insert)(&into, rows.collect(), &|_, values| columns(sql, values))
     }
 
-    fn into_values(self, queue: &str, wait: Vec<Value>) -> Vec<Value> {
+    fn into_values(self, queue: &str, timing: Vec<Value>) -> Vec<Value> {
         let mut values = vec![
             Value::key(queue),
             Value::key(&*self.id),
             Value::key(&*self.topic),
+            Value::text(self.ordering_key.as_deref()),
             Value::Number(self.lane),
             Value::number(self.bytes()),
             Value::Bytes(self.headers),
             Value::Bytes(self.payload),
         ];
-        values.extend(wait);
+        values.extend(timing);
         values
     }
 
     /// Returns the values that say for whom the row waits, why, and until when.
-    fn wait_values(&self) -> Vec<Value> {
+    fn timing_values(&self) -> Vec<Value> {
         let (state, at, wait, sent) = match &self.timing {
-            Timing::Now => (State::Ready.name(), 0, None, None),
-            Timing::DueTimer => (State::Behind.name(), 0, None, None),
-            Timing::At(time) => (State::Delayed.name(), *time, None, None),
+            Timing::Now | Timing::Relayed => (State::Ready.name(), None, None, None),
+            Timing::At(time) => (State::Delayed.name(), Some(*time), None, None),
             Timing::After(wait, sent) => {
                 let sent = milliseconds(*sent).min(LONGEST.as_millis() * 2);
-                (wait.stored_state(), 0, Some(wait), i64::try_from(sent).ok())
+                (wait.stored_state(), None, Some(wait), i64::try_from(sent).ok())
             }
         };
+        let kind = self.kind().name();
+        let holds_key = wait.is_none_or(|wait| wait.holds_key);
         let error = wait.and_then(Wait::short_error);
         vec![
             Value::key(&*self.handler),
+            Value::key(kind),
+            Value::key(if holds_key { kind } else { UNORDERED }),
             Value::number(self.owner),
             Value::key(state),
             Value::number(wait.map_or(1, |wait| wait.attempt)),
             Value::number(error.is_some() || self.owner != 0),
             Value::text(error),
-            Value::number(at),
+            Value::Number(at),
             Value::Number(sent),
             // If the message has already waited in an inbox, its wait counts from when it was sent.
             Value::Number(sent.filter(|_| self.has_waited).or(self.published_at)),
             Value::number(wait.map_or(0, |wait| wait.after.min(LONGEST).as_millis())),
         ]
+    }
+}
+
+/// Returns the SQL for [`NewRow::COLUMNS`], from the references to a row's values.
+fn columns(sql: &Syntax, values: &[String]) -> String {
+    let [queue, id, topic, key, lane, size, headers, payload, timing @ ..] = values else {
+        return String::new();
+    };
+    let now = sql.now;
+    // MySQL parses and sets up each row's expressions, so read the clock only once in each.
+    let sent_at = if sql.reads_earlier_columns { "sent_at" } else { now };
+    let due_now = |kind: &str, waits_from: &str| {
+        format!(
+            "{VERSION}, {queue}, '', {id}, {topic}, {key}, {lane}, {kind}, {kind}, 0, 0, 'ready', 1, 0, NULL, \
+             {now}, {waits_from}, {sent_at}, NULL, {size}, {headers}, {payload}"
+        )
+    };
+    match timing {
+        [kind, since] => due_now(
+            kind,
+            &format!("CASE WHEN {since} < {sent_at} THEN {since} ELSE {sent_at} END"),
+        ),
+        [
+            handler,
+            kind,
+            list,
+            owner,
+            state,
+            attempt,
+            is_redelivered,
+            error,
+            at,
+            sent,
+            since,
+            after,
+        ] => {
+            // A time in the past means now.
+            let start = format!("CASE WHEN {now} < {at} THEN {at} ELSE {now} END");
+            let waits_from = format!("CASE WHEN {since} < {now} THEN {since} ELSE {start} END");
+            let not_before = if sql.reads_earlier_columns {
+                "waits_from"
+            } else {
+                &waits_from
+            };
+            format!(
+                "{VERSION}, {queue}, {handler}, {id}, {topic}, {key}, {lane}, {kind}, {list}, 0, {owner}, {state}, {attempt}, \
+                 {is_redelivered}, {error}, coalesce({sent}, {start}), {waits_from}, {start} + {after}, \
+                 CASE WHEN {at} IS NOT NULL THEN {not_before} END, {size}, {headers}, {payload}"
+            )
+        }
+        _ => due_now("'message'", sent_at),
     }
 }
 
@@ -359,8 +378,12 @@ pub struct Taken {
     pub attempt: u32,
     /// Whether a handler may have been called for it before.
     pub is_redelivered: bool,
-    /// Whether it is a delayed message that has its place in its key's order.
+    /// Whether it is a delayed message with an ordering key.
     pub is_timer: bool,
+    /// The ordering key, as text.
+    pub(super) ordering_key: Option<String>,
+    /// When it was stored or, if it was delayed, became due, in milliseconds on the database's clock.
+    pub waits_from: i64,
     /// When the message was sent or, if it was delayed, when it became due.
     pub sent: SystemTime,
     /// The headers.
@@ -371,7 +394,11 @@ pub struct Taken {
 
 impl Taken {
     /// The columns that [`read`](Self::read) expects before the payload.
-    pub(super) const COLUMNS: &str = "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers, state";
+    pub(super) const COLUMNS: &str =
+        "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers, kind, ordering_key, waits_from";
+
+    /// The number of those columns, with the payload.
+    pub(super) const WIDTH: usize = 12;
 
     /// The message's ordering key.
     #[must_use]
@@ -380,6 +407,7 @@ impl Taken {
     }
 
     pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        let ordering_key = row.optional_text(9)?;
         Ok(Self {
             position: row.number(0)?,
             handler: row.text(1)?,
@@ -387,10 +415,12 @@ impl Taken {
             topic: row.text(3)?,
             attempt: row.count(4)?,
             is_redelivered: row.number(5)? != 0,
-            is_timer: row.text(8)? == State::Behind.name() && row.text(1)?.is_empty(),
+            is_timer: row.text(8)? == Kind::Delayed.name() && ordering_key.is_some(),
+            ordering_key,
+            waits_from: row.number(10)?,
             sent: time_of(row.number(6)?),
             headers: decode_headers(&row.optional_bytes(7)?.unwrap_or_default()).0,
-            payload: row.optional_bytes(9)?.unwrap_or_default(),
+            payload: row.optional_bytes(11)?.unwrap_or_default(),
         })
     }
 }

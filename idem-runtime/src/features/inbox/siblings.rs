@@ -10,8 +10,9 @@ use crate::backend::Backend;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::features::inbox::entry::State;
+use crate::features::inbox::lists::{LaneOf, UNORDERED, on_first_row};
 use crate::features::inbox::queue::Queue;
-use crate::features::inbox::statements::{numbers, on_first_row, run_by_index};
+use crate::features::inbox::statements::{numbers, run_by_index};
 
 /// Two handlers that share messages, in the order of today's routes. Their copies may have been stored under other routes.
 #[derive(Debug)]
@@ -44,7 +45,7 @@ impl<DB: Backend> Queue<DB> {
     pub async fn released_by_siblings(&self, siblings: &Siblings<'_>) -> Result<Option<Vec<i64>>, Error> {
         let sql = DB::SYNTAX;
         let waiting = format!(
-            "idem_inbox AS w {} WHERE w.queue = {} AND {} AND w.due_at > (SELECT {} + {}) AND w.state = '{}' AND w.owner = 0",
+            "idem_inbox AS w {} WHERE w.queue = {} AND {} AND w.due_at > (SELECT {} + {}) AND w.state = '{}' AND w.leased_by = 0",
             DB::INBOX.due_index,
             sql.literal(self.name()),
             one_of("w.handler", siblings.handlers.iter().map(|name| sql.literal(name))),
@@ -56,7 +57,7 @@ impl<DB: Backend> Queue<DB> {
         // A sibling is worth waiting for unless the first row of its lane has failed or hangs. The expressions around the
         // other columns leave the planner only the index on `message_id`.
         let is_moving = format!(
-            "CASE WHEN h.state IN ('{}', '{}') AND NOT ({}) THEN 1 END",
+            "CASE WHEN h.state IN ('{}', '{}') AND NOT ({}) THEN 1 ELSE 0 END",
             State::Ready.name(),
             State::Behind.name(),
             one_of("h.id", siblings.hung),
@@ -72,10 +73,10 @@ impl<DB: Backend> Queue<DB> {
         }
         let sibling = format!(
             "SELECT 1 FROM idem_inbox AS l WHERE l.message_id = w.message_id AND {} AND l.id + 0 < w.id \
-             AND CASE {} END = 1 AND {} = 1 LIMIT 1",
+             AND l.list <> '{UNORDERED}' AND CASE {} END = 1 AND {} = 1 LIMIT 1",
             self.is_in_queue(),
             goes_first.join(" "),
-            on_first_row(&is_moving),
+            on_first_row::<DB>(LaneOf::Copies, &is_moving),
         );
 
         let selects =

@@ -1,6 +1,8 @@
-//! Sends the inbox's statements, and builds the queries for the first row of a lane (the queue of one key).
+//! Sends the inbox's statements, and reads their results.
 //!
 //! Each change is sent together with its COMMIT, so a frozen process holds no lock.
+
+use std::fmt::Display;
 
 use sqlx::{Connection as _, Pool};
 
@@ -8,10 +10,8 @@ use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
 use crate::backend::script::Script;
 use crate::backend::statement::Statement;
-use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
-use crate::features::inbox::rank::{IS_UNTAKEN, YIELDING};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
@@ -92,43 +92,12 @@ pub(super) fn numbers(rows: &[Box<dyn Row>]) -> Result<Vec<i64>, Error> {
         .collect())
 }
 
-/// Returns a subquery that evaluates `expression` on the first row `h` of the lane `l.lane`, which is the queue of one
-/// key. A row that was leased once stays first, even if a row with a lower id commits late.
-pub(super) fn on_first_row(expression: &str) -> String {
-    // Force the index and name `lane` in the ORDER BY, or MySQL sorts all rows of the lane. The other databases read
-    // the hint as a comment.
-    format!(
-        "(SELECT {expression} FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
-           WHERE h.lane = l.lane ORDER BY h.lane, h.is_fresh, h.id LIMIT 1)"
-    )
-}
-
-/// The id of a lane's first row if that row *sleeps*, which means that it has no due time. Otherwise `NULL`.
-pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
-
-/// Like [`SLEEPER`], but also finds a timer, which may be held for a copy.
-pub(super) fn sleeper_or_timer() -> String {
-    format!("CASE WHEN h.due_at IS NULL OR ({IS_UNTAKEN}) THEN h.id END")
-}
-
-/// Returns the query for the ids of the timers in these lanes that let later messages pass.
-pub(super) fn yielding_timers(lanes: impl IntoIterator<Item = i64>) -> String {
-    format!(
-        "SELECT id FROM idem_inbox /*!50720 FORCE INDEX (idem_inbox_lane) */ WHERE {} AND is_fresh = {YIELDING}",
-        one_of("lane", lanes)
-    )
-}
-
-/// Returns queries with one row for each of these lanes (per-key queues), which holds this expression evaluated on the
-/// lane's first row.
-pub(super) fn firsts<DB: Backend>(lanes: &[i64], expression: &str) -> Vec<String> {
-    let select = |lanes: &[i64]| format!("SELECT {} FROM {}", on_first_row(expression), lane_table::<DB>(lanes));
-    lanes.chunks(MOST_IDS).map(select).collect()
-}
-
-/// Returns the table `l`, with a row for each of these lanes.
-pub(super) fn lane_table<DB: Backend>(lanes: &[i64]) -> String {
-    let row = |lane: &i64| format!("SELECT {} AS lane", (DB::INBOX.lane)(*lane));
-    let rows: Vec<String> = lanes.iter().map(row).collect();
-    format!("({}) AS l", rows.join(" UNION ALL "))
+/// Returns an expression that has its own value for each of these ids, and is `otherwise` for any other row.
+pub(super) fn by_id(values: impl IntoIterator<Item = (i64, impl Display)>, otherwise: &str) -> String {
+    let cases = values.into_iter().map(|(id, value)| format!("WHEN {id} THEN {value}"));
+    let cases: Vec<String> = cases.collect();
+    if cases.is_empty() {
+        return otherwise.to_owned();
+    }
+    format!("CASE id {} ELSE {otherwise} END", cases.join(" "))
 }

@@ -26,7 +26,7 @@ pub struct Ticks {
     pub unfinished: Option<(String, SystemTime)>,
 }
 
-/// The progress of one cron expression. Earlier releases use the same row, but know only `last`.
+/// The progress of one cron expression.
 #[derive(Debug)]
 pub struct Expression {
     /// The expression, as the program wrote it.

@@ -1,26 +1,41 @@
 //! A *timer* is a delayed message with an ordering key. It is one row, which can be cancelled until a process leases it.
 //!
-//! 1. Until its time, it has no lane, so it blocks nothing.
-//! 2. Once a search has found it due, it is [*pending*](pending), usually for a moment.
-//! 3. It then *joins* its lane (`subscription/joining.rs`), where it is a row like any other, in the state `behind`.
-//! 4. If it is first there, but an earlier message of its key waits as a copy, it is *held* (`subscription/holding.rs`).
+//! It has its place in its key's [lane](super::lists) from the start. Once it is due and first there, it may still be *held*, because
+//! an earlier message of its key is in the outbox, or waits as a copy. `subscription/holding.rs` decides that.
 
 pub(crate) mod drops;
 pub(crate) mod gate;
-pub(super) mod pending;
-pub(super) mod review;
 
 use crate::backend::Backend;
-use crate::features::inbox::rank::IS_UNTAKEN;
-use crate::util::decode::EVENT_KEY;
+use crate::backend::syntax::any_of;
+use crate::features::inbox::entry::MISSING_ROW;
+use crate::features::inbox::lists::{UNORDERED, YIELDING};
+use crate::util::copies::AwaitedHandler;
 
-/// The due time of a held timer. Searches start above it, so such a timer costs them nothing. Earlier releases find it due,
-/// and hold it in their own way.
-pub(crate) const HELD: i64 = -1;
-
-/// The condition for a timer that has not joined its lane. It also holds for a delayed message that only mentions the key's
-/// header in another one. Such a message gets a lane of its own.
-pub(super) fn is_unjoined<DB: Backend>() -> String {
-    let has_key = (DB::INBOX.headers_contain)(&format!("{}:{EVENT_KEY}", EVENT_KEY.len()));
-    format!("(state = 'delayed' AND lane IS NULL AND {IS_UNTAKEN} AND {has_key})")
+/// Returns the condition that the timer `l` is held for a copy, and has to be woken: the copy has gone, it has begun or ceased to miss
+/// a row, or its handler is no longer worth waiting for.
+pub(super) fn is_released<DB: Backend>(handlers: &[AwaitedHandler]) -> String {
+    let sql = DB::SYNTAX;
+    let mut is_awaited = Vec::new();
+    for handler in handlers {
+        is_awaited.push(format!(
+            "c.queue = {} AND c.handler = {}{}",
+            sql.literal(&handler.queue),
+            sql.literal(&handler.consumer),
+            if handler.is_paused {
+                " AND l.waits_if_paused = 1"
+            } else {
+                ""
+            }
+        ));
+    }
+    let holds_timer = format!(
+        "c.list <> '{UNORDERED}' AND l.list = CASE WHEN c.state = '{MISSING_ROW}' THEN '{YIELDING}' ELSE 'delayed' END AND {}",
+        any_of(&is_awaited)
+    );
+    format!(
+        "l.due_at IS NULL AND l.awaited_row IS NOT NULL \
+         AND (SELECT CASE WHEN {holds_timer} THEN 1 END FROM idem_inbox AS c WHERE {} ORDER BY c.id LIMIT 1) IS NULL",
+        (DB::INBOX.seek_id)("c.id", "l.awaited_row")
+    )
 }

@@ -21,6 +21,8 @@ pub struct Wait {
     pub attempt: u32,
     /// The last error, unless the handler was not called.
     pub error: Option<String>,
+    /// The `consumer` of another handler that has to process an earlier message of the key first.
+    pub held_up_by: Option<String>,
     /// Whether the later messages of its key have to wait too.
     pub holds_key: bool,
 }

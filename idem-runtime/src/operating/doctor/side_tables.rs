@@ -1,6 +1,7 @@
 //! Checks the tables for attempts, dead letters, effects, the outbox, the inbox and finished messages.
 
 use crate::backend::Backend;
+use crate::backend::inbox_layout::Layout;
 use crate::backend::inspect::{Purpose, Tables};
 use crate::backend::tables::optional::FINISHED_TABLE;
 use crate::backend::tables::{INBOX_TABLE, OUTBOX, OUTBOX_TABLES, SENT, SIDE_TABLES, SideTable};
@@ -44,7 +45,12 @@ pub(crate) async fn examine<DB: Backend>(
         option: "--inbox",
         is_needed: false,
     };
-    all.push((&INBOX_TABLE, inbox));
+    // A user who may not read the inbox gets a finding about that below.
+    match Layout::read::<DB>(conn).await.map(Layout::finding) {
+        Ok(Some(finding)) => findings.push(finding),
+        Err(error) if !codes::is_denied(&error) => return Err(error),
+        _ => all.push((&INBOX_TABLE, inbox)),
+    }
     let finished = Purpose {
         users: "services with `keep_finished`",
         option: "--finished",

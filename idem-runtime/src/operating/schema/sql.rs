@@ -72,10 +72,13 @@ statements! {
     POSTGRES_BY_DAY_UPGRADE: "For PostgreSQL, if an older version created that table", "postgres/by_day_upgrade"
     POSTGRES_ARCHIVE: "For PostgreSQL, the table of [`Archive::table`](crate::features::archive::Archive::table)", "postgres/archive"
     POSTGRES_CITUS: "For Citus, on the coordinator, after the tables of claims and the outbox are created", "postgres/citus"
+    POSTGRES_INBOX_UPGRADE: "For PostgreSQL, if an older version created the inbox; `idem migrate` then converts its rows", "postgres/inbox_upgrade"
     MYSQL: "For MySQL and MariaDB", "mysql/claims"
     MYSQL_UPGRADE: "For MySQL and MariaDB, if an older version created the table; skip what exists already", "mysql/upgrade"
     MYSQL_ARCHIVE: "For MySQL and MariaDB, the table of [`Archive::table`](crate::features::archive::Archive::table)", "mysql/archive"
+    MYSQL_INBOX_UPGRADE: "For MySQL and MariaDB, if an older version created the inbox; `idem migrate` then converts its rows", "mysql/inbox_upgrade"
     SQLITE: "For SQLite", "sqlite/claims"
     SQLITE_UPGRADE: "For SQLite, if an older version created the table; skip the columns that exist already", "sqlite/upgrade"
     SQLITE_ARCHIVE: "For SQLite, the table of [`Archive::table`](crate::features::archive::Archive::table)", "sqlite/archive"
+    SQLITE_INBOX_UPGRADE: "For SQLite, if an older version created the inbox; `idem migrate` then converts its rows", "sqlite/inbox_upgrade"
 }

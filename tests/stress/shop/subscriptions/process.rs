@@ -1,6 +1,4 @@
 //! One process of a service on the inbox, whose subscriptions are activated and ended by different handlers.
-//!
-//! `build_released.sh` also builds this against the last release, so it may only use what that has.
 #![allow(clippy::duplicate_mod, reason = "the service is compiled once for each database")]
 
 #[path = "."]

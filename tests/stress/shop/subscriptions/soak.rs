@@ -4,7 +4,6 @@
 //! `IDEM_ROUNDS` repeats the faults, and `IDEM_SEED` chooses their victims.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +17,6 @@ use sqlx::{AssertSqlSafe, Pool};
 use tokio::task::block_in_place;
 
 use super::{Db, SERIAL};
-use crate::mixed_deploy::released;
 
 const KEYS: u32 = 12;
 const CURRENT: &str = env!("CARGO_BIN_EXE_subscriptions-process");
@@ -38,7 +36,7 @@ struct World {
 }
 
 impl World {
-    async fn start(program: &Path) -> Self {
+    async fn start() -> Self {
         let fixture = Fixture::<Db>::new().await;
         let pool = fixture.pool(5).await;
         let mut world = Self {
@@ -54,7 +52,7 @@ impl World {
         world.execute("CREATE TABLE faults (pattern varchar(50))").await;
         let applied = format!("CREATE TABLE applied (number {SERIAL}, name varchar(20), id varchar(50))");
         world.execute(&applied).await;
-        world.processes = (0..3).map(|_| world.process(program)).collect();
+        world.processes = (0..3).map(|_| world.process()).collect();
         until("the processes", async || {
             let replicas = idem::replicas::Replicas::read(&world.pool).await;
             replicas.is_ok_and(|replicas| replicas.processes.len() == 3)
@@ -63,9 +61,9 @@ impl World {
         world
     }
 
-    fn process(&self, program: &Path) -> Process {
+    fn process(&self) -> Process {
         Process::start(
-            Command::new(program).env("DATABASE_URL", &self.fixture.url),
+            Command::new(CURRENT).env("DATABASE_URL", &self.fixture.url),
             "subscriptions",
         )
     }
@@ -126,7 +124,7 @@ impl World {
     fn kill(&mut self) {
         let victim = self.random.usize(..3);
         block_in_place(|| self.processes[victim].kill());
-        self.processes[victim] = self.process(CURRENT.as_ref());
+        self.processes[victim] = self.process();
     }
 
     /// Freezes a process for longer than its leases last.
@@ -170,12 +168,6 @@ impl World {
         if !was_in_time {
             self.reminders.insert(cancelled);
         }
-    }
-
-    fn deploy(&mut self, number: usize, program: &Path) {
-        self.processes[number].signal("TERM");
-        block_in_place(|| self.processes[number].wait());
-        self.processes[number] = self.process(program);
     }
 
     /// Checks that each handler has had each of its messages once, and after all earlier ones of its key.
@@ -224,7 +216,7 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p19_keys_keep_their_order_across_handlers_under_faults() {
-    let mut world = World::start(CURRENT.as_ref()).await;
+    let mut world = World::start().await;
     for _ in 0..setting("IDEM_ROUNDS", 1) {
         world.fail("activate").await;
         world.kill();
@@ -239,33 +231,5 @@ async fn p19_keys_keep_their_order_across_handlers_under_faults() {
         world.kill();
         world.send(4).await;
     }
-    world.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_messages_queued_by_the_last_release_arrive_once_and_in_order_in_a_mixed_deploy() {
-    let old = block_in_place(|| released("subscriptions-process"));
-    let mut world = World::start(&old).await;
-    world.fail("activate").await;
-    world.deploy(0, CURRENT.as_ref());
-    world.fail("notify").await;
-    // Both versions deliver the rows that either has left.
-    world.mend().await;
-    world.deploy(1, CURRENT.as_ref());
-    world.until_caught_up().await;
-
-    // After a rollback, only the release stores copies.
-    world.deploy(0, &old);
-    world.deploy(1, &old);
-    world.fail("activate").await;
-    for number in 0..3 {
-        world.deploy(number, CURRENT.as_ref());
-    }
-    world.send(4).await;
-    until("a copy that is held up by one of the release's", async || {
-        let copies = Filter::all().handler("end").list(&world.pool, 1000).await.unwrap();
-        copies.iter().any(|copy| copy.held_up_by.is_some())
-    })
-    .await;
     world.finish().await;
 }

@@ -111,7 +111,7 @@ async fn hold_up_a_payment_and_a_timer(stage: &Stage) {
 
     // Keep both from looking again, during which they would not be behind.
     until("both to be held up", async || {
-        let postpone = "UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE error LIKE 'waits for%' AND owner = 0";
+        let postpone = "UPDATE idem_inbox SET due_at = due_at + 3600000 WHERE held_up_by IS NOT NULL AND leased_by = 0";
         sqlx::raw_sql(postpone).execute(&stage.pool).await.unwrap();
         let entries = Filter::all().list(&stage.pool, 10).await.unwrap();
         entries.iter().filter(|entry| entry.held_up_by.is_some()).count() == 2

@@ -133,7 +133,8 @@ async fn p16_ordinary_retries_restarts_and_delays_need_no_attention() {
         if second % 100 == 22 {
             replicas.remove(0).stop().await;
             // The messages that wait for the other handler fall due meanwhile.
-            let due = "UPDATE idem_inbox SET due_at = 1 WHERE handler = 'quiet-shipping' AND due_at > 0 AND owner = 0";
+            let due =
+                "UPDATE idem_inbox SET due_at = 1 WHERE handler = 'quiet-shipping' AND due_at > 0 AND leased_by = 0";
             sqlx::raw_sql(due).execute(&pool).await.unwrap();
             while replicas.len() < if second < 100 { 1 } else { 3 } {
                 replicas.push(Replica::start(&fixture, &tries).await);

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
+use crate::backend::inbox::names;
 use crate::backend::route::tenant_of;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
@@ -18,6 +19,7 @@ use crate::operating::operator::actions::change::{Change, Preview, Progress};
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::operating::operator::actions::rerun::undo::restore_claims;
 use crate::protocol::autonomous::{self, Transaction};
+use crate::protocol::connection::ConnectionGuard;
 
 /// How many rows one query reads while an action is planned.
 const PAGE: usize = 5000;
@@ -168,9 +170,17 @@ impl<DB: Backend> Actions<DB> {
     async fn change_inbox(&self, plan: &InboxPlan, progress: Progress<'_>) -> Result<Applied, ActionError> {
         let recorder = self.recorder(Step::Inbox).await?;
         let mut applied = Applied::new(recorder.is_active);
-        // Work from the last chunk to the first. The messages of one key run in order, so as soon as the first of them
-        // is dropped, the later ones would run before they could be dropped.
-        for chunk in plan.rows.rchunks(CHUNK) {
+        let mut chunks: Vec<&[(i64, u32)]> = plan.rows.chunks(CHUNK).collect();
+        let mut inboxes = Vec::new();
+        if plan.action == InboxAction::Drop {
+            // Work from the last chunk to the first. The messages of one key run in order, so as soon as the first of them
+            // is dropped, the later ones would run before they could be dropped.
+            chunks = plan.rows.rchunks(CHUNK).collect();
+            let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+            let queues = guard.run(|conn| names::<DB>(conn, "queue", "1 = 1")).await;
+            inboxes = queues.map_err(Error::at_inbox)?;
+        }
+        for chunk in chunks {
             let mut copies = Vec::new();
             if plan.action == InboxAction::Drop {
                 let filter = Filter::all().positions(chunk.iter().map(|(position, _)| *position));
@@ -178,7 +188,7 @@ impl<DB: Backend> Actions<DB> {
                 Entry::find_keys(&self.pool, &mut copies).await;
             }
             let mut tx = Transaction::begin(&self.pool).await?;
-            let changed = change::<DB>(tx.connection(), plan.action, chunk, &copies, &recorder).await;
+            let changed = change::<DB>(tx.connection(), plan.action, chunk, &copies, &inboxes, &recorder).await;
             let items = tx.end(changed, Error::at_inbox).await?;
             copies.retain(|copy| items.contains(&(copy.position, Disposition::Done)));
             self.end_retries(&copies).await;
@@ -215,12 +225,14 @@ impl<DB: Backend> Actions<DB> {
 }
 
 /// Applies the action to the rows of `chunk` that are unchanged, and returns what became of each row. Each element of
-/// `chunk` is a row's position, and the attempt number that the plan saw. `copies` has their handlers' keys, for a drop.
+/// `chunk` is a row's position, and the attempt number that the plan saw. For a drop, `copies` has their handlers' keys, and
+/// `inboxes` names those in which a timer may wait for them.
 async fn change<DB: Backend>(
     conn: &mut DB::Connection,
     action: InboxAction,
     chunk: &[(i64, u32)],
     copies: &[Entry],
+    inboxes: &[String],
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Vec<(i64, Disposition)>> {
     let sql = DB::SYNTAX;
@@ -238,19 +250,21 @@ async fn change<DB: Backend>(
     let unchanged: Vec<&Entry> = unchanged.filter(|entry| action.applies_to(entry.state)).collect();
 
     let rows = one_of("id", unchanged.iter().map(|entry| entry.position));
-    let now = sql.now;
+    // A subquery reads the clock once for all rows.
+    let now = format!("(SELECT {})", sql.now);
     let (statement, kind) = match action {
-        // Make the messages due now.
+        // Make the messages due now. A delayed one keeps its id, so only a later time puts it behind the messages of this millisecond.
         InboxAction::Run => (
             format!(
                 "UPDATE idem_inbox SET due_at = {now}, \
-                   waits_from = CASE WHEN waits_from < {now} THEN waits_from ELSE {now} END WHERE {rows}"
+                   waits_from = CASE WHEN waits_from > {now} THEN {now} + 1 ELSE waits_from END, \
+                   not_before = CASE WHEN not_before > {now} THEN {now} + 1 ELSE not_before END WHERE {rows}"
             ),
             Action::RunMessage,
         ),
         InboxAction::Drop => {
             restore_claims::<DB>(conn, &rows).await?;
-            wake_timers_behind::<DB>(conn, &rows).await?;
+            wake_timers_behind::<DB>(conn, inboxes, &rows).await?;
             (format!("DELETE FROM idem_inbox WHERE {rows}"), Action::DropMessage)
         }
     };

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::backend::Backend;
-use crate::backend::inbox::names;
 use crate::backend::letters::{has_header, has_id};
 use crate::backend::statement::Values;
 use crate::backend::syntax::{any_of, one_of};
@@ -22,7 +21,7 @@ use crate::features::finished::entry::Finished;
 use crate::features::finished::table::FinishedMessages;
 use crate::features::history::entry::{Action, Record};
 use crate::features::inbox;
-use crate::features::inbox::row::lane;
+use crate::features::inbox::ranges::lanes_of_keys;
 use crate::operating::operator::Operator;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::search::Mentions;
@@ -38,8 +37,6 @@ const MOST: u32 = 100;
 /// The most handlers' keys that are looked up. One message can have thousands of parts.
 const MOST_KEYS: u32 = 500;
 
-const OLDER_MESSAGES: &str = "Only the newest 10,000 rows of the inbox were searched for delayed messages with this ordering key. \
-    Search for an older one by its id.";
 const OLDER_LETTERS: &str =
     "Only the newest 10,000 dead letters were searched for this ordering key, apart from those of kept messages.";
 
@@ -149,9 +146,6 @@ impl<DB: Backend> Actions<DB> {
         self.trace_finished(text, &ordering_keys, &spellings, &mut trace)
             .await?;
         trace.waiting = self.waiting_with(text, &ordering_keys).await?;
-        if self.has_older_rows(&INBOX_TABLE).await? {
-            trace.gaps.push(OLDER_MESSAGES);
-        }
         if self.has_older_rows(&LETTERS).await? {
             trace.gaps.push(OLDER_LETTERS);
         }
@@ -230,24 +224,13 @@ impl<DB: Backend> Actions<DB> {
             return Ok(Vec::new());
         }
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
-        let lanes = guard.run(|conn| async move {
-            let mut lanes = Vec::new();
-            for queue in names::<DB>(conn, "queue", "1 = 1").await? {
-                let of_queue = format!("queue = {}", DB::SYNTAX.literal(&queue));
-                for handler in names::<DB>(conn, "handler", &of_queue).await? {
-                    lanes.extend(ordering_keys.iter().map(|key| lane(&queue, &handler, key.as_bytes())));
-                }
-            }
-            Ok(lanes)
-        });
+        let lanes = guard.run(|conn| lanes_of_keys::<DB>(conn, ordering_keys));
         let lanes = lanes.await.map_err(Error::at_inbox)?;
         drop(guard);
 
-        // A delayed message is in no lane until it is due.
-        let delayed = self.newest_with_key(&INBOX_TABLE, ordering_keys).await?;
         let all = inbox::Filter::all;
         let mut waiting = Vec::new();
-        for filter in [all().id(id), all().lanes(lanes), all().positions(delayed)] {
+        for filter in [all().id(id), all().lanes(lanes)] {
             waiting.extend(filter.list(&self.pool, MOST as usize).await?);
         }
         waiting.sort_by_key(|entry| entry.position);

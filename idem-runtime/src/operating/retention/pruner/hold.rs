@@ -1,7 +1,8 @@
 //! Extends the retention periods while messages wait in the inbox, so that a waiting duplicate still finds its claim.
 
 use crate::backend::Backend;
-use crate::backend::inbox::{indexed, names};
+use crate::backend::inbox::{LONGEST_OUTBOX_PAUSE, indexed, names};
+use crate::backend::inbox_layout::Layout;
 use crate::backend::letters::span;
 use crate::backend::script::Script;
 use crate::backend::syntax::one_of;
@@ -33,7 +34,8 @@ pub(super) async fn windows<DB: Backend>(
     let absent = absent_handlers(guard, &queues).await?;
     let is_absent = one_of("handler", absent.iter().map(|handler| sql.literal(handler)));
 
-    let select = indexed::<DB>(&select_ages::<DB>(&queues, &is_absent));
+    let layout = guard.run(Layout::read::<DB>).await.map_err(Error::at_inbox)?;
+    let select = indexed::<DB>(&select_ages::<DB>(layout, &queues, &is_absent));
     let mut age = 0;
     for row in autonomous::send_or(guard, select, Error::at_inbox).await?.rows {
         age = age.max(row.number(0).map_err(failed)?);
@@ -90,18 +92,23 @@ async fn absent_handlers<DB: Backend>(_: &mut ConnectionGuard<'_, DB>, _: &str) 
 
 /// Builds a query for the age of the inbox's oldest row, with one lookup in each of four index ranges.
 ///
-/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet. Those have no
-/// lane, were never delivered, and do not count as waiting. All four ranges are read by one statement, because a row may
-/// move from one to another.
-fn select_ages<DB: Backend>(queues: &str, is_absent: &str) -> String {
+/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet, which do not count as waiting. All
+/// four ranges are read by one statement, because a row may move from one to another.
+///
+/// A table that awaits its upgrade is read whole, so that a program which only shares the database can go on pruning.
+fn select_ages<DB: Backend>(layout: Layout, queues: &str, is_absent: &str) -> String {
     let sql = DB::SYNTAX;
     let due_index = DB::INBOX.due_index;
     let now = sql.now;
+    if layout != Layout::Current {
+        return format!("SELECT {now} - min(waits_from) FROM idem_inbox WHERE NOT ({is_absent})");
+    }
+    let messages = format!("{due_index} WHERE {queues} AND handler = ''");
     let ranges = [
         format!("{due_index} WHERE {queues} AND handler > ''"),
-        format!("{due_index} WHERE {queues} AND handler = '' AND due_at <= (SELECT {now})"),
-        format!("WHERE lane BETWEEN {} AND {}", i64::MIN, i64::MAX),
-        "WHERE lane IS NULL AND is_fresh = 0".to_owned(),
+        format!("{messages} AND due_at <= (SELECT {now} + {LONGEST_OUTBOX_PAUSE})"),
+        format!("{messages} AND due_at IS NULL"),
+        "WHERE list IN ('started', 'unordered')".to_owned(),
     ];
     let selects =
         ranges.map(|range| format!("SELECT {now} - min(waits_from) FROM idem_inbox {range} AND NOT ({is_absent})"));

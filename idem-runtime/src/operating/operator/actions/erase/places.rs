@@ -15,12 +15,16 @@ use crate::event::headers::{CAUSATION_ID, EVENT_KEY, from_key};
 use crate::event::id::EventId;
 use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in};
 use crate::features::effects::table::Ledger;
+use crate::features::inbox::lists::in_lanes;
+use crate::features::inbox::queue::Queue;
+use crate::features::inbox::ranges::lanes_of_keys;
 use crate::operating::operator::actions::erase::bound::{self, among, select};
 use crate::operating::operator::actions::erase::headers::{has_header_among, has_json_header_among};
 use crate::operating::operator::actions::erase::kept::{KeptMessages, is_caused_by};
 use crate::operating::operator::actions::erase::matches::{Meaning, forms_with_data, hashes};
 use crate::operating::operator::forms::spellings;
 use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
 
 /// An event's id as a text, on every database.
 pub(super) const EVENT_ID: &str = "CAST(id AS char(36))";
@@ -419,10 +423,24 @@ impl Search {
 
     async fn inbox<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if wanted.exists("idem_inbox").await? {
+            Queue::new(wanted.pool, "").require_upgraded().await?;
             let ids = wanted.ids.iter().map(String::as_str).chain(wanted.kept.ids());
-            let conditions = [among("message_id", ids), wanted.has_ordering_key()];
+            let mut keys = Vec::from_iter(wanted.ordering_keys.iter().cloned());
+            keys.retain(|_| wanted.consumer.is_none());
+            let mut guard = ConnectionGuard::acquire(wanted.pool).await?;
+            let lanes = guard.run(|conn| lanes_of_keys::<DB>(conn, &keys)).await;
+            let conditions = [
+                among("message_id", ids),
+                in_lanes(lanes.map_err(Error::at_inbox)?),
+                // A copy is not in its key's lane if its consumer keeps another order, or none.
+                format!(
+                    "list IN ('copy', 'started', 'unordered') AND {}",
+                    wanted.has_ordering_key()
+                ),
+            ];
+            let selects = conditions.map(|condition| format!("SELECT id FROM idem_inbox WHERE {condition}"));
             self.unfinished.push(BlockerQuery {
-                select: format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", any_of(&conditions)),
+                select: format!("{} ORDER BY id", selects.join(" UNION ")),
                 name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
             });
         }

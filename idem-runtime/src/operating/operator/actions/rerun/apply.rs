@@ -18,7 +18,8 @@ use crate::features::history::entry::Action;
 use crate::features::history::recorder::{Recorder, Subject};
 use crate::features::inbox::State;
 use crate::features::inbox::announcements::wake;
-use crate::features::inbox::row::{NewRow, lane};
+use crate::features::inbox::lists::lane;
+use crate::features::inbox::row::NewRow;
 use crate::features::inbox::wait::Wait;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::change::{Change, Preview, Progress};
@@ -220,6 +221,7 @@ impl RerunPlan {
             after: if self.is_paused { UNTIL_PAUSED } else { Duration::ZERO },
             attempt: 1,
             error: None,
+            held_up_by: None,
             holds_key: true,
         };
         let lane = message
@@ -227,13 +229,8 @@ impl RerunPlan {
             .as_ref()
             .map(|key| lane(&message.source, &self.handler, key));
         let content = (&payload[..], &headers[..], SystemTime::now());
-        Ok(NewRow::copy(
-            &self.handler,
-            [&message.id, &message.message_type],
-            content,
-            lane,
-            wait,
-        ))
+        let copy = NewRow::copy(&self.handler, [&message.id, &message.message_type], content, lane, wait);
+        Ok(copy.with_key(message.key.as_deref()))
     }
 }
 
