@@ -34,6 +34,7 @@ mod postgres {
     mod outages;
     mod pauses;
     mod queue;
+    mod random_order;
     mod resends;
     mod routers;
     mod routes;
@@ -75,6 +76,7 @@ mod mysql {
     mod outages;
     mod pauses;
     mod queue;
+    mod random_order;
     mod resends;
     mod routers;
     mod routes;
@@ -115,6 +117,7 @@ mod sqlite {
     mod outages;
     mod pauses;
     mod queue;
+    mod random_order;
     mod resends;
     mod routers;
     mod routes;
