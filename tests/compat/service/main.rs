@@ -15,6 +15,7 @@
 mod postgres {
     type Db = sqlx::Postgres;
     const DATABASE: &str = "postgres";
+    mod backlog;
     mod data;
     mod guarded;
     mod inbox_upgrade;
@@ -26,6 +27,7 @@ mod postgres {
 mod mysql {
     type Db = sqlx::MySql;
     const DATABASE: &str = "mysql";
+    mod backlog;
     mod data;
     mod guarded;
     mod inbox_upgrade;
@@ -37,6 +39,7 @@ mod mysql {
 mod sqlite {
     type Db = sqlx::Sqlite;
     const DATABASE: &str = "sqlite";
+    mod backlog;
     mod data;
     mod guarded;
     mod inbox_upgrade;
