@@ -273,7 +273,7 @@ async fn p16_an_event_follows_the_handler_that_published_it_and_an_ignored_one_s
 }
 
 #[tokio::test]
-async fn p16_a_trace_says_that_it_has_not_searched_older_delayed_messages() {
+async fn p16_a_trace_finds_a_delayed_message_by_its_key_among_thousands_of_newer_ones() {
     let shop = Shop::new().await;
     shop.run(shop.service(), async || {}).await;
     let timer = |number: u32| {
@@ -285,7 +285,6 @@ async fn p16_a_trace_says_that_it_has_not_searched_older_delayed_messages() {
     inbox.send_all(&mut tx, (0..=10_000).map(timer)).await.unwrap();
     tx.commit().await.unwrap();
 
-    let gap = "Only the newest 10,000 rows of the inbox";
-    shop.idem("trace order-0").await.fails(1, &[gap, "nothing was found"]);
-    console_shows(&shop, "order-0", &[gap]).await;
+    has(&shop.idem("trace order-0").await.done(), &["timer-0", "(delayed)"]);
+    console_shows(&shop, "order-0", &["timer-0"]).await;
 }
