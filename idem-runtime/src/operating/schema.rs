@@ -154,12 +154,17 @@ impl<DB: Backend> crate::features::inbox::Queue<DB> {
     /// [`Error::Database`]. [`Error::Unfit`] if the table needs an [upgrade](Self::upgrade), or if a newer release has recorded
     /// its [format](sql::FORMAT).
     pub async fn migrate(&self) -> Result<(), Error> {
-        self.require_upgraded().await?;
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::features::format::check_on(&mut guard, Step::Inbox).await?;
-        guard
+        let created = guard
             .run(|conn| erased(create_with_history::<DB>(conn, &[sql::INBOX_TABLE], Step::Inbox)))
-            .await
+            .await;
+        drop(guard);
+        // The table may lack a column because it is from an earlier release.
+        if created.as_ref().is_err_and(|error| !error.is_transient()) {
+            self.require_upgraded().await?;
+        }
+        created
     }
 }
 

@@ -134,13 +134,12 @@ pub(super) async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, program:
 
     // All inboxes share one table, so any name will do.
     let queue = idem::inbox::Queue::new(&settings.pool, "check");
-    let prepared = async {
-        if settings.migrates {
-            queue.migrate().await?;
-        }
+    let prepared = if settings.migrates {
+        queue.migrate().await
+    } else {
         queue.check_table().await
     };
-    let Err(error) = prepared.await else {
+    let Err(error) = prepared else {
         return Ok(());
     };
     match program

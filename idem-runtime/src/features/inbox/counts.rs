@@ -17,9 +17,8 @@ use crate::protocol::connection::ConnectionGuard;
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
-    /// Fails if the table is missing, may not be read, or has to be upgraded.
+    /// Fails if the table is missing, or may not be read.
     pub async fn check_table(&self) -> Result<(), Error> {
-        self.require_upgraded().await?;
         let select = "SELECT id FROM idem_inbox WHERE 1 = 0".to_owned();
         run(&self.pool, &[select]).await.map(drop)
     }

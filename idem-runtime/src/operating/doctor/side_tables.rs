@@ -45,12 +45,7 @@ pub(crate) async fn examine<DB: Backend>(
         option: "--inbox",
         is_needed: false,
     };
-    // A user who may not read the inbox gets a finding about that below.
-    match Layout::read::<DB>(conn).await.map(Layout::finding) {
-        Ok(Some(finding)) => findings.push(finding),
-        Err(error) if !codes::is_denied(&error) => return Err(error),
-        _ => all.push((&INBOX_TABLE, inbox)),
-    }
+    all.push((&INBOX_TABLE, inbox));
     let finished = Purpose {
         users: "services with `keep_finished`",
         option: "--finished",
@@ -68,6 +63,17 @@ pub(crate) async fn examine<DB: Backend>(
     };
 
     let are_sound = are_sound::<DB>(conn, &found).await?;
+    if !are_sound {
+        match Layout::read::<DB>(conn).await.map(Layout::finding) {
+            Ok(Some(upgrade)) => {
+                findings.push(upgrade);
+                all.retain(|(table, _)| table.name != INBOX_TABLE.name);
+            }
+            Err(error) if !codes::is_denied(&error) => return Err(error),
+            // A user who may not read the inbox gets a finding about that below.
+            _ => {}
+        }
+    }
     for (table, purpose) in all {
         if !exists(table) {
             continue;
