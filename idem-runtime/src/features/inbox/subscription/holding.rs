@@ -7,7 +7,7 @@
 //! by it. Settling the copy wakes it: each side commits its change and then reads the other's, so at least one sees both.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::backend::Backend;
 use crate::backend::inbox::LONGEST_OUTBOX_PAUSE;
@@ -17,8 +17,8 @@ use crate::features::inbox::row::Taken;
 use crate::features::inbox::search::{DueRow, is_due};
 use crate::features::inbox::sleepers::IS_FOLLOWER;
 use crate::features::inbox::statements::{MOST_IDS, by_id, fetch_by_index, read, run_by_index};
-use crate::features::inbox::subscription::Subscription;
 use crate::features::inbox::subscription::leasing::{LARGE_ROW, payload_unless_large};
+use crate::features::inbox::subscription::{HeldTimers, Subscription};
 use crate::features::inbox::timers::gate::TimerGate;
 use crate::features::inbox::timers::is_released;
 use crate::features::outbox::unsent::oldest_events;
@@ -29,15 +29,6 @@ const MOST_BYTES: usize = 4 * LARGE_ROW;
 
 /// The first pause, in milliseconds, before a timer asks the outbox again.
 const SHORTEST_OUTBOX_PAUSE: i64 = 50;
-
-/// What one search has found out about the timers that it has held.
-#[derive(Debug, Default)]
-pub struct HeldTimers {
-    /// Their types.
-    pub topics: BTreeSet<String>,
-    /// The longest time for which one of them has been waiting for the outbox.
-    pub outbox_wait: Duration,
-}
 
 /// Why a timer must not start.
 enum Hold {
