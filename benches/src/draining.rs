@@ -83,15 +83,15 @@ pub(crate) fn is_chosen<'a>(word: &str, mut alternatives: impl Iterator<Item = &
 pub(crate) struct Line {
     pub(crate) name: String,
     pub(crate) messages: u32,
-    /// The line that this one is compared with in the last column.
-    pub(crate) rival: Option<usize>,
+    /// The lines that this one is compared with in the last columns.
+    pub(crate) rivals: Vec<Option<usize>>,
 }
 
-/// Gives each line a turn in each round, and prints the ratios to the first line and to each line's rival. Every second
+/// Gives each line a turn in each round, and prints the ratios to the first line and to each line's rivals. Every second
 /// round has the reverse order. `turn` gets the numbers of the round and of the line, and returns the seconds it timed.
 pub(crate) async fn compare(
     title: &str,
-    rivals: &str,
+    headings: &[&str],
     lines: &[Line],
     mut turn: impl AsyncFnMut(u32, usize) -> Result<f64>,
 ) -> Result<()> {
@@ -106,15 +106,22 @@ pub(crate) async fn compare(
         order.reverse();
     }
     println!("\n## {title}\n");
-    println!("| | messages | messages/s | ratio to by hand | ratio to {rivals} |\n|---|---|---|---|---|");
-    for (Line { name, messages, rival }, own) in lines.iter().zip(&rates) {
+    print!("| | messages | messages/s | ratio to by hand |");
+    for heading in headings {
+        print!(" ratio to {heading} |");
+    }
+    println!("\n|---|---|---|---|{}", "---|".repeat(headings.len()));
+    for (Line { name, messages, rivals }, own) in lines.iter().zip(&rates) {
         let ratio = |other: usize| {
             let [low, median, high] = spread(own.iter().zip(&rates[other]).map(|(own, other)| own / other));
             format!("{median:.2} ({low:.2} to {high:.2})")
         };
         let rate = spread(own.iter().copied())[1];
-        let to_rival = rival.map_or_default(ratio);
-        println!("| {name} | {messages} | {rate:.0} | {} | {to_rival} |", ratio(0));
+        print!("| {name} | {messages} | {rate:.0} | {} |", ratio(0));
+        for rival in rivals {
+            print!(" {} |", rival.map_or_default(ratio));
+        }
+        println!();
     }
     Ok(())
 }

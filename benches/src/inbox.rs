@@ -1,7 +1,8 @@
-//! Measures a service on the inbox against the usual job loop with `SKIP LOCKED`, and against pg-boss.
+//! Measures a service on the inbox against the usual job loop with `SKIP LOCKED`, and against two peers.
 
 mod backlog;
 mod fairness;
+mod graphile;
 mod pg_boss;
 mod waiting;
 
@@ -9,11 +10,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use idem::Event;
-use idem_consume::{Inbox, Service};
+use idem_consume::service::Router;
+use idem_consume::{Consumer, Inbox, Service};
 use sqlx::{PgPool, Postgres};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use self::backlog::Shape;
 use self::pg_boss::PgBoss;
 use crate::database::{Pool, Scratch, Setup};
 use crate::draining::work::{self, ACCOUNTS, Audit, Payment, Work, create_tables, execute};
@@ -30,7 +33,7 @@ const CONTENDERS: &[(&str, u32, Way)] = &[
     (
         "plain",
         4000,
-        Way::Service(|consumer| consumer.on("#", handlers::credit)),
+        Way::Service(Shape::Plain, |consumer| consumer.on("#", handlers::credit)),
     ),
     (
         "keeping",
@@ -40,31 +43,42 @@ const CONTENDERS: &[(&str, u32, Way)] = &[
     (
         "beside-idle",
         4000,
-        Way::Service(|consumer| consumer.on("credit", handlers::credit).on("never", handlers::record)),
+        Way::Service(Shape::Plain, |consumer| {
+            consumer.on("credit", handlers::credit).on("never", handlers::record)
+        }),
     ),
     (
         "ordered",
         4000,
-        Way::InOrder(1000, |consumer| consumer.on("#", handlers::credit)),
+        Way::Service(Shape::Keys(1000), |consumer| consumer.on("#", handlers::credit)),
     ),
     (
         "one-key",
         200,
-        Way::InOrder(1, |consumer| consumer.on("#", handlers::credit)),
+        Way::Service(Shape::Keys(1), |consumer| consumer.on("#", handlers::credit)),
+    ),
+    ("types", 4000, Way::Service(Shape::Types(TYPES), each_type)),
+    (
+        "large",
+        4000,
+        Way::Service(Shape::Padded(10_000), |consumer| consumer.on("#", handlers::credit)),
     ),
     (
         "coalesce",
         20_000,
-        Way::Service(|consumer| consumer.on("#", handlers::credit_in_groups)),
+        Way::Service(Shape::Plain, |consumer| consumer.on("#", handlers::credit_in_groups)),
     ),
     (
         "each",
         20_000,
-        Way::Service(|consumer| consumer.on("#", handlers::credit_each)),
+        Way::Service(Shape::Plain, |consumer| consumer.on("#", handlers::credit_each)),
     ),
+    (GRAPHILE, 4000, Way::Graphile),
     (PG_BOSS, 20_000, Way::PgBoss),
 ];
 
+const TYPES: i64 = 20;
+const GRAPHILE: &str = "graphile_worker";
 const PG_BOSS: &str = "pg-boss";
 /// The word that selects the time from a commit to the handler.
 const LATENCY: &str = "latency";
@@ -76,12 +90,18 @@ const WAITING: &str = "waiting";
 #[derive(Clone, Copy)]
 enum Way {
     ByHand,
-    Service(Routes),
+    Service(Shape, Routes),
     /// A service that keeps its finished messages.
     Keeping(Routes),
-    /// A service whose messages have this many keys.
-    InOrder(i64, Routes),
+    Graphile,
     PgBoss,
+}
+
+fn each_type(consumer: Consumer) -> Router<Postgres, ()> {
+    let first = consumer.on("credit.0", handlers::credit);
+    (1..TYPES).fold(first, |router, number| {
+        router.on(&format!("credit.{number}"), handlers::credit)
+    })
 }
 
 pub(crate) fn words() -> impl Iterator<Item = &'static str> {
@@ -135,9 +155,8 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
     for &(word, messages, way) in CONTENDERS {
         let connections = match way {
             Way::ByHand => CONNECTIONS,
-            Way::Service(_) | Way::Keeping(_) | Way::InOrder(..) if is_chosen(word, words(), chosen) => {
-                CONNECTIONS + RESERVE
-            }
+            Way::Graphile => CONNECTIONS + RESERVE,
+            Way::Service(..) | Way::Keeping(_) if is_chosen(word, words(), chosen) => CONNECTIONS + RESERVE,
             // The peer has a pool of its own.
             Way::PgBoss if peer.is_some() => 1,
             _ => continue,
@@ -150,18 +169,19 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
         lines.push(Line {
             name: word.to_owned(),
             messages: scaled(messages)?,
-            rival: None,
+            rivals: Vec::new(),
         });
     }
-    let rival = lines.iter().position(|line| line.name == PG_BOSS);
+    let peers = [GRAPHILE, PG_BOSS];
+    let rivals = peers.map(|peer| lines.iter().position(|line| line.name == peer));
     for line in &mut lines {
-        line.rival = rival;
+        line.rivals = rivals.to_vec();
     }
     let title = format!(
         "inbox: one UPDATE, with {} ms more for each round trip",
         delay.as_millis()
     );
-    compare(&title, PG_BOSS, &lines, async |_, index| {
+    compare(&title, &peers, &lines, async |_, index| {
         let (way, pool) = &entrants[index];
         let messages = lines[index].messages;
         let payments = payments(messages);
@@ -170,11 +190,11 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
         clock::reset(messages);
         let seconds = match *way {
             Way::ByHand => job_loop(admin, pool, &accounts).await?,
-            Way::Service(routes) => service(admin, pool, routes, Service::relay_elsewhere, &accounts, None).await?,
-            Way::Keeping(routes) => service(admin, pool, routes, keeping, &accounts, None).await?,
-            Way::InOrder(keys, routes) => {
-                service(admin, pool, routes, Service::relay_elsewhere, &accounts, Some(keys)).await?
+            Way::Service(shape, routes) => {
+                service(admin, pool, routes, Service::relay_elsewhere, &accounts, shape).await?
             }
+            Way::Keeping(routes) => service(admin, pool, routes, keeping, &accounts, Shape::Plain).await?,
+            Way::Graphile => graphile::drain(admin, pool, &payments).await?,
             Way::PgBoss => peer.as_mut().context("pg-boss is not running")?.drain(&accounts)?,
         };
         audit.check(Work::Update, &payments).await?;
@@ -201,9 +221,9 @@ async fn service(
     routes: Routes,
     settings: Settings,
     accounts: &[i32],
-    keys: Option<i64>,
+    shape: Shape,
 ) -> Result<f64> {
-    let queue = backlog::fill(admin, accounts, keys).await?;
+    let queue = backlog::fill(admin, accounts, shape).await?;
     let committed = clock::until_committed(admin, u32::try_from(accounts.len())?);
     serve_with(pool, routes(Inbox::new(pool, queue).consumer()), settings, committed).await
 }

@@ -39,8 +39,8 @@ pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
     for row in ROWS.iter().filter(|row| is_chosen(row.word, row_words(), chosen)) {
         let (lines, entrants) = enter(scratch, row, chosen).await?;
         let title = format!("service {}: {}", row.word, row.title);
-        let rivals = if row.redelivers { "a fresh backlog" } else { "plain" };
-        compare(&title, rivals, &lines, async |round, index| {
+        let rival = if row.redelivers { "a fresh backlog" } else { "plain" };
+        compare(&title, &[rival], &lines, async |round, index| {
             let messages = lines[index].messages;
             Box::pin(entrants[index].turn(admin, &nats, round, messages)).await
         })
@@ -81,7 +81,8 @@ async fn enter(scratch: &Scratch, row: &'static Row, chosen: &[String]) -> Resul
                 (true, true) => (format!("{word}, redelivered"), Some(lines.len() - 1)),
             };
             let messages = scaled(contender.messages)?;
-            lines.push(Line { name, messages, rival });
+            let rivals = vec![rival];
+            lines.push(Line { name, messages, rivals });
             entrants.push(Entrant {
                 row,
                 contender,

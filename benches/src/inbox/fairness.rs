@@ -11,7 +11,7 @@ use idem_consume::service::{Json, MessageId};
 use sqlx::{PgConnection, PgPool, Postgres};
 use tokio::time::{interval, sleep};
 
-use super::backlog;
+use super::backlog::{self, Shape};
 use crate::database::{Scratch, Setup};
 use crate::draining::{CONNECTIONS, RESERVE, connect, serve};
 use crate::settings::setting;
@@ -62,7 +62,7 @@ pub(super) async fn run(scratch: &Scratch, admin: &PgPool) -> Result<()> {
         JOBS_HANG.store(hangs, Relaxed);
         JOBS_STARTED.store(0, Relaxed);
         payments().clear();
-        let inbox = Inbox::new(&pool, backlog::fill(admin, &vec![0; jobs], None).await?);
+        let inbox = Inbox::new(&pool, backlog::fill(admin, &vec![0; jobs], Shape::Plain).await?);
         let router = inbox.consumer().on("credit", job).on("paid", pay);
         let row = serve(&pool, router, Box::pin(measure(admin, &inbox))).await?;
         println!("| {title} | {row} |");

@@ -65,7 +65,7 @@ pub(super) async fn run(scratch: &Scratch, admin: &PgPool, payments: &[Payment])
     let lines = ["hand", "plain"].map(|name| Line {
         name: name.to_owned(),
         messages,
-        rival: None,
+        rivals: Vec::new(),
     });
 
     for (title, reason) in [
@@ -73,7 +73,7 @@ pub(super) async fn run(scratch: &Scratch, admin: &PgPool, payments: &[Payment])
         ("inbox: each job snoozes once", Reason::Snooze),
         ("inbox: under a shared rate", Reason::SharedRate),
     ] {
-        compare(title, "a peer", &lines, async |_, index| {
+        compare(title, &[], &lines, async |_, index| {
             let audit = Audit::begin(admin).await?;
             SNOOZED.lock().unwrap_or_else(PoisonError::into_inner).clear();
             clock::reset(messages);
