@@ -43,6 +43,60 @@ async fn p15_a_job_that_snoozes_uses_no_attempt_logs_no_failure_and_keeps_its_pl
     assert!(!log.contains("failed") && !log.contains("outage"), "{log}");
 }
 
+/// A row with a `run` is what the next delivery finds after a crash.
+#[tokio::test]
+async fn p15_a_snooze_leaves_no_count_and_each_later_run_is_recorded_in_case_it_crashes() {
+    let world = World::new().await;
+    let counts = async || {
+        let select = "SELECT count(*), count(run) FROM idem_attempts";
+        sqlx::query_as::<_, (i64, i64)>(select)
+            .fetch_one(&world.pool)
+            .await
+            .unwrap()
+    };
+    let until_snoozed = async |calls| {
+        world.until_called("book", calls).await;
+        world.until_waiting(&[("a", Waits::Snoozed)]).await;
+    };
+    let wake = async || world.execute("UPDATE idem_inbox SET due_at = 0").await;
+    world.script.fail("book", Fault::Snooze(Duration::from_hours(1)));
+    world.send("book", ["a"]).await;
+    let running = world.start();
+    until_snoozed(1).await;
+    assert_eq!(counts().await, (0, 0));
+
+    wake().await;
+    until_snoozed(2).await;
+    assert_eq!(counts().await, (0, 0));
+
+    world.script.fix();
+    world.script.fail("book", Fault::Hang);
+    wake().await;
+    world.until_called("book", 3).await;
+    assert_eq!(counts().await, (1, 1));
+    world.script.fix();
+    world.finish([running]).await;
+    assert_eq!(world.applied("").await, ["book a"]);
+}
+
+#[tokio::test]
+async fn p15_a_snooze_keeps_the_failures_before_it() {
+    let world = World::new().await;
+    world.script.fail("book", Fault::Later);
+    world.send("book", ["a"]).await;
+    let running = world.start();
+    world.until_waiting(&[("a", Waits::Failed)]).await;
+
+    world.script.fix();
+    world.script.fail("book", Fault::Snooze(Duration::from_hours(1)));
+    world.execute("UPDATE idem_inbox SET due_at = 0").await;
+    world.until_waiting(&[("a", Waits::Snoozed)]).await;
+    running.stop().await;
+    let select = "SELECT failures FROM idem_attempts WHERE run IS NULL";
+    let failures: i64 = sqlx::query_scalar(select).fetch_one(&world.pool).await.unwrap();
+    assert_eq!(failures, 1);
+}
+
 #[tokio::test]
 async fn p22_many_snoozing_jobs_do_not_slow_their_handler_down() {
     let world = World::new().await;

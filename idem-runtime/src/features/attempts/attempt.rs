@@ -18,7 +18,7 @@ use crate::features::attempts::batch::BatchAttempt;
 use crate::features::attempts::journal::JournalEntry;
 use crate::features::attempts::queries::{Count, Counts};
 use crate::features::attempts::run::{self, Run};
-use crate::features::attempts::starts::Start;
+use crate::features::attempts::starts::{self, Start};
 use crate::features::attempts::{last_error, telemetry};
 use crate::features::dead_letters::give_up::{GiveUp, Why};
 use crate::features::dead_letters::queries::delete_attempts;
@@ -420,6 +420,13 @@ impl<DB: Backend> Attempt<DB> {
             return Ok(self.judge(message, failure, charge, Count::default()));
         }
 
+        // A snooze costs no attempt. Unless the message has failures to remember, leave no row, so that the start of its next
+        // run can share a statement with others.
+        if failure.reason == Reason::Snoozed && (self.run.is_none() || self.entry.is_some()) {
+            self.forget_start(guard).await;
+            return Ok(self.judge(message, failure, Charge::default(), Count::default()));
+        }
+
         // Add the failure's cost in attempts (its `charge`) to the message's row, and record that the delivery ended.
         // That needs a new connection if the delivery's own is broken.
         let mut guard = match guard {
@@ -464,6 +471,17 @@ impl<DB: Backend> Attempt<DB> {
                 Ok(verdict)
             }
             verdict => Ok(verdict),
+        }
+    }
+
+    /// Deletes the row that only records this delivery's start, if there is one. If that fails, dropping the run records its end
+    /// later, so that it does not look like a crash.
+    async fn forget_start(&mut self, guard: Option<ConnectionGuard<'_, DB>>) {
+        self.entry = None;
+        if let (Some(run), Some(start), Some(mut guard)) = (self.run.take(), self.start.take(), guard)
+            && starts::delete(&mut guard, &[start]).await
+        {
+            run.recorded();
         }
     }
 
