@@ -17,7 +17,7 @@ use tower::ServiceExt as _;
 
 const PAYMENTS: Provider = Provider::keyed(Duration::from_hours(24));
 
-const FEATURES: [&str; 9] = [
+const FEATURES: [&str; 10] = [
     "plain",
     "replay",
     "event",
@@ -27,6 +27,7 @@ const FEATURES: [&str; 9] = [
     "webhook",
     "job",
     "1,000 jobs",
+    "cancelled job",
 ];
 
 #[idempotent(key = "id", consumer = "plain", retain = "forever")]
@@ -79,6 +80,13 @@ async fn call<DB: Backend>(pool: &Pool<DB>, routes: &axum::Router, feature: &str
             let row = NewRow::message("features", id, Event::new("paid", &5)).unwrap();
             queue.put(&[row]).await.unwrap();
         }
+        "cancelled job" => {
+            let job = Event::new("paid", &5).delay(Duration::from_hours(1));
+            let mut tx = idem::begin(pool).await.unwrap();
+            queue.send(&mut tx, &format!("later-{id}"), job).await.unwrap();
+            assert!(queue.cancel(&mut tx, &format!("later-{id}")).await.unwrap());
+            tx.commit().await.unwrap();
+        }
         _ => {
             let count = if feature == "job" { 1 } else { 1000 };
             let jobs = (0..count).map(|number| (format!("{id}-{number}"), Event::new("paid", &5)));
@@ -121,7 +129,7 @@ async fn round_trips<DB: Backend + Server<Db = DB>>(wire: Wire) -> Vec<(&'static
 
 #[tokio::test]
 async fn each_feature_stays_within_its_round_trips_on_postgres() {
-    let expected: Vec<_> = FEATURES.into_iter().zip([5, 6, 6, 10, 6, 5, 2, 6, 6]).collect();
+    let expected: Vec<_> = FEATURES.into_iter().zip([5, 6, 6, 10, 6, 5, 2, 6, 6, 7]).collect();
     assert_eq!(round_trips::<Postgres>(Wire::Postgres).await, expected);
 }
 
