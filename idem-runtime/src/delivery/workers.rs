@@ -53,7 +53,7 @@ const PAYING_STREAK: u32 = 16;
 /// It suits callers that have a task for each message: pass a clone in place of `&pool`.
 ///
 /// A connection goes back to the pool, open and as it was found, once no delivery has needed it for 50 ms, or for 2 ms
-/// if the pool has no other. It also goes back after a failed delivery, and otherwise once a second. The pool's
+/// if the pool has no other. It also goes back after a failure other than a snooze, and otherwise once a second. The pool's
 /// `test_before_acquire` and `max_lifetime` apply at those times.
 ///
 /// If the pool's `after_release` or `before_acquire` runs a statement, for example to reset the session, each connection

@@ -15,10 +15,6 @@ pub struct BodyError {
         allow(dead_code, reason = "only they read it")
     )]
     pub(crate) is_transient: Option<bool>,
-    #[cfg_attr(
-        not(any(feature = "metrics", feature = "tracing")),
-        allow(dead_code, reason = "only they read it")
-    )]
     pub(crate) is_snooze: bool,
     pub(crate) is_conflict: bool,
     pub(crate) stale: Option<Stale>,

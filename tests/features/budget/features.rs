@@ -5,7 +5,9 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::Request;
 use axum::routing::post;
+use idem::delivery::Workers;
 use idem::effects::{Failed, Provider};
+use idem::error::Marked;
 use idem::inbox::Queue;
 use idem::internal::NewRow;
 use idem::{Backend, Event, Outbox, Tx, idempotent};
@@ -135,6 +137,31 @@ async fn each_feature_stays_within_its_round_trips_on_postgres() {
 
 #[tokio::test]
 async fn each_feature_stays_within_its_round_trips_on_mariadb() {
-    let expected: Vec<_> = FEATURES.into_iter().zip([5, 7, 6, 10, 7, 6, 3, 9, 9]).collect();
+    let expected: Vec<_> = FEATURES.into_iter().zip([5, 7, 6, 10, 7, 6, 3, 9, 9, 12]).collect();
     assert_eq!(round_trips::<MySql>(Wire::MySql).await, expected);
+}
+
+#[idempotent(key = "id", consumer = "snoozing", retain = "forever")]
+async fn snoozing(_: &mut Tx<'_, Postgres>, id: &str) -> anyhow::Result<()> {
+    Err(Marked::snooze("not ready", Duration::from_secs(1)).into())
+}
+
+/// One round trip begins and claims, and one rolls back.
+#[tokio::test]
+async fn a_snooze_takes_two_round_trips_on_a_connection_that_is_passed_on() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
+    let pool = fixture.options(2).connect(&proxy.url(&fixture.url)).await.unwrap();
+    idem::Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
+    idem::migrate(&pool).await.unwrap();
+    let workers = Workers::new(&pool, 1);
+
+    // Some calls also set the connection up, or give it back.
+    let mut trips = Vec::new();
+    for _ in 0..50 {
+        let _ = proxy.take();
+        snoozing(workers.clone(), "a").await.unwrap_err();
+        trips.push(proxy.take().0);
+    }
+    assert_eq!(trips.iter().min(), Some(&2), "{trips:?}");
 }

@@ -341,7 +341,9 @@ async fn roll_back(
 
     let is_open = nesting::depth::<Postgres>(conn) > outer;
     if outer == 0 {
-        roll_back_own(conn, tx_state, is_open, returns_to_pool).await
+        // After a pipelined BEGIN, sqlx goes on counting a transaction, so that the next delivery can pipeline its own.
+        let lowers_depth = is_open && tx_state.pipelined.is_none();
+        roll_back_own(conn, tx_state, lowers_depth, returns_to_pool).await
     } else if is_open {
         roll_back_joined(conn, tx_state, outer).await?;
         Ok(Undone::Everything)
@@ -355,11 +357,11 @@ async fn roll_back(
 /// Rolls the delivery's own transaction back, and proves that the connection is in sync: the body may have left a
 /// result behind. Restores the session too, since no rollback undoes a SET that the body has committed by hand.
 ///
-/// `is_open` says whether sqlx still counts the transaction as open.
+/// `lowers_depth` says whether sqlx counts the transaction as open, and has to learn that it has ended.
 async fn roll_back_own(
     conn: &mut PgConnection,
     tx_state: &TxState,
-    is_open: bool,
+    lowers_depth: bool,
     returns_to_pool: bool,
 ) -> sqlx::Result<Undone> {
     // One SELECT returns the unique number `nonce` as that proof, says whether it came too late, and restores the settings. After a shared
@@ -371,21 +373,21 @@ async fn roll_back_own(
         committed_claim::has_committed(tx_state),
         tx_state.restoring()
     );
-    // If sqlx counts an open transaction, use AND CHAIN, so that sqlx's own ROLLBACK below has a transaction to end. If
-    // it counts none, still roll back, because a dropped BEGIN may have opened one. At worst, that makes the server log
+    // Use AND CHAIN if sqlx's own ROLLBACK follows below, so that it has a transaction to end. If sqlx
+    // counts none, still roll back, because a dropped BEGIN may have opened one. At worst, that makes the server log
     // a warning.
-    let end = if is_open { "ROLLBACK AND CHAIN" } else { "ROLLBACK" };
+    let end = if lowers_depth { "ROLLBACK AND CHAIN" } else { "ROLLBACK" };
     let result = match query(conn, format!("{end}; {select}")).await.whole(nonce) {
         // ROLLBACK AND CHAIN found no transaction (no_active_sql_transaction), because a COMMIT that the server refused
         // has already ended it. Run the SELECT again, and begin a transaction for sqlx's ROLLBACK to end. Any other
         // error is returned. One about a missing savepoint, for example, would come from a statement that was queued
         // earlier, so later results could not be matched to their statements.
-        Err(error) if is_open && code(&error).as_deref() == Some("25P01") => {
+        Err(error) if lowers_depth && code(&error).as_deref() == Some("25P01") => {
             query(conn, format!("{select}; BEGIN")).await.whole(nonce)?
         }
         result => result?,
     };
-    if is_open {
+    if lowers_depth {
         // If the SELECT restored any setting, commit that, or sqlx's ROLLBACK below would undo it. The transaction that
         // is open now contains nothing else.
         if has_restored(result.first(nonce)?) {

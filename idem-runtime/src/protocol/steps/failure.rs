@@ -26,7 +26,10 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     /// Rolls back after a body's error. Returns an error to use in its place if it is misleading: it may look transient
     /// if the body has committed its claim, and permanent if the connection has crashed under it.
     pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) -> Option<Error> {
-        self.armed.note_failure(error.stale);
+        // A snooze is no reason to doubt the connection, so `Workers` may pass it on.
+        if !error.is_snooze || error.stale.is_some() {
+            self.armed.note_failure(error.stale);
+        }
         let proof = if error.is_conflict {
             Proof::Exact
         } else {
