@@ -43,6 +43,8 @@ pub struct InboxSql {
     pub(crate) seek_id: fn(id: &str, value: &str) -> String,
     /// Writes the table `lists`, with these values in its column `name`, which is then compared with the indexed column `list`.
     pub(crate) list_table: fn(names: &[&str]) -> String,
+    /// Writes the table `l`, with these values in its column `lane`.
+    pub(crate) lane_table: fn(lanes: &[i64]) -> String,
     /// Combines a number with a time and the id of the row `h`, into a value that sorts by those two.
     pub(crate) with_place: fn(time: &str, number: &str) -> String,
     /// Takes the number from such a value.
@@ -65,6 +67,13 @@ pub struct InboxSql {
     /// A query for the maximum size in bytes of a value, as limited by the column's type and the size of a statement.
     /// `None` if that limit exceeds the largest allowed message.
     pub(crate) largest_value: Option<&'static str>,
+}
+
+/// Writes [`InboxSql::lane_table`] for a database without arrays.
+#[allow(dead_code, reason = "not every build has such a database")]
+pub(crate) fn union_of_lanes(lanes: &[i64]) -> String {
+    let rows: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
+    format!("({}) AS l", rows.join(" UNION ALL "))
 }
 
 /// Wraps a query in a transaction of its own, in which the planner uses the indexes.

@@ -4,7 +4,7 @@
 //! transaction has inserted. The optimizer would scan a small table, so they force the primary key, and add a condition
 //! on a column outside any index (`size >= 0`).
 
-use crate::backend::inbox::{InboxQueries, InboxSql};
+use crate::backend::inbox::{InboxQueries, InboxSql, union_of_lanes};
 use crate::backend::syntax::one_of;
 
 /// Turns `sql_safe_updates` off for one statement, because MariaDB would refuse these forms of UPDATE and DELETE.
@@ -32,6 +32,7 @@ impl InboxQueries for sqlx::MySql {
             let rows = Vec::from_iter(names.iter().map(|name| format!("SELECT _binary'{name}' AS name")));
             format!("({}) AS lists", rows.join(" UNION ALL "))
         },
+        lane_table: union_of_lanes,
         with_place: |time, number| format!("concat(lpad({time}, 19, '0'), lpad(h.id, 19, '0'), {number})"),
         without_place: |value| format!("CAST(substr({value}, 39) AS SIGNED)"),
         upgrade: include_str!("inbox_upgrade.sql"),

@@ -27,11 +27,12 @@ impl InboxQueries for sqlx::Postgres {
         due_index: "",
         order_by_id: |null_column| format!("{null_column}, id"),
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
-        has_id,
+        has_id: |ids| format!("id = ANY ({})", array(ids)),
         outer_lane: "l.lane",
         // With an equality, the planner would drop the ORDER BY, and might scan another index that contains the id.
         seek_id: |id, value| format!("{id} BETWEEN {value} AND {value}"),
         list_table: |names| format!("unnest('{{{}}}'::text[]) AS lists (name)", names.join(",")),
+        lane_table: |lanes| format!("unnest({}) AS l (lane)", array(lanes)),
         with_place: |time, number| format!("ARRAY[{time}, h.id, {number}]"),
         without_place: |value| format!("{value}[3]"),
         upgrade: include_str!("inbox_upgrade.sql"),
@@ -45,14 +46,14 @@ impl InboxQueries for sqlx::Postgres {
     };
 }
 
-/// Lists the ids in one array constant, which the server parses much faster than a list of constants.
-fn has_id(ids: &[i64]) -> String {
+/// Writes an array constant, which the server parses and plans much faster than a list of constants or a UNION.
+fn array(numbers: &[i64]) -> String {
     let mut list = String::new();
-    for id in ids {
+    for number in numbers {
         let separator = if list.is_empty() { "" } else { "," };
-        let _ = write!(list, "{separator}{id}");
+        let _ = write!(list, "{separator}{number}");
     }
-    format!("id = ANY ('{{{list}}}'::int8[])")
+    format!("'{{{list}}}'::int8[]")
 }
 
 /// Builds an UPDATE or DELETE of those rows that are not locked.

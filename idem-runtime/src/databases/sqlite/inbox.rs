@@ -1,6 +1,6 @@
 //! The statements on the inbox on SQLite, which has one writer at a time, and no locks on rows.
 
-use crate::backend::inbox::{InboxQueries, InboxSql};
+use crate::backend::inbox::{InboxQueries, InboxSql, union_of_lanes};
 use crate::backend::syntax::one_of;
 
 impl InboxQueries for sqlx::Sqlite {
@@ -22,6 +22,7 @@ impl InboxQueries for sqlx::Sqlite {
             );
             format!("({}) AS lists", rows.join(" UNION ALL "))
         },
+        lane_table: union_of_lanes,
         with_place: |time, number| format!("printf('%019d%019d%d', {time}, h.id, {number})"),
         without_place: |value| format!("CAST(substr({value}, 39) AS integer)"),
         upgrade: include_str!("inbox_upgrade.sql"),

@@ -123,7 +123,7 @@ pub(crate) fn first_id_of_any<DB: Backend>() -> String {
 /// Returns queries with one row for each of these lanes. It has the id of the lane's first row `h` if that meets the condition.
 pub(super) fn select_firsts<DB: Backend>(lane_of: LaneOf, lanes: &[i64], condition: &str) -> Vec<String> {
     let id = on_first_row::<DB>(lane_of, &id_if(condition));
-    let select = |lanes: &[i64]| format!("SELECT {id} FROM {}", lane_table(lanes));
+    let select = |lanes: &[i64]| format!("SELECT {id} FROM {}", (DB::INBOX.lane_table)(lanes));
     lanes.chunks(MOST_IDS).map(select).collect()
 }
 
@@ -137,13 +137,6 @@ pub(super) fn found_ids(rows: &[Box<dyn Row>]) -> Result<Vec<i64>, Error> {
     let mut ids = numbers(rows)?;
     ids.retain(|id| *id != 0);
     Ok(ids)
-}
-
-/// Returns the table `l`, with a row for each of these lanes.
-pub(super) fn lane_table(lanes: &[i64]) -> String {
-    let row = |lane: &i64| format!("SELECT {lane} AS lane");
-    let rows: Vec<String> = lanes.iter().map(row).collect();
-    format!("({}) AS l", rows.join(" UNION ALL "))
 }
 
 /// Returns the query for the ids of the timers in these lanes that let later messages pass.
