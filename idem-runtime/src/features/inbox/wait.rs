@@ -9,7 +9,7 @@ use crate::features::inbox::entry::{MISSING_ROW, State};
 pub(crate) const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
 
 /// Why a message waits in the inbox for one handler, and for how long.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wait {
     /// The reason.
     pub state: State,
