@@ -61,5 +61,6 @@ pub use health::finding::Finding;
 pub use health::status::Health;
 pub use inbox::Inbox;
 pub use message::Message;
-pub use message::id::{Arrival, Id, IdFn, Order};
+pub use message::id::{Arrival, Id, IdFn};
+pub use message::order::Order;
 pub use service::Service;

@@ -1,6 +1,7 @@
 //! The message that the consumer's closure gets, from the broker or from a dead letter.
 
 pub(crate) mod id;
+pub(crate) mod order;
 pub(crate) mod origin;
 pub(crate) mod reader;
 

@@ -73,6 +73,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "brokers",
         "message/origin",
         "message/id",
+        "message/order",
         "message/reader",
         "consumer/hazards message",
         "delivery",

@@ -10,7 +10,8 @@ use sqlx::error::DatabaseError;
 
 use crate::brokers::Broker;
 use crate::health::finding::Finding;
-use crate::message::id::{Headers, Id, Order};
+use crate::message::id::{Headers, Id};
+use crate::message::order::Order;
 use crate::message::reader::{OpenEnvelope, Reader};
 
 /// Each envelope, and the fields by which it is recognised.
@@ -96,7 +97,8 @@ pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> O
         "`Order::{order:?}` finds no value in a message from the source `{consumer}`. All such messages run one at a \
          time, and may overtake the others"
     );
-    let remedy = "correct the name in `Order`, or change the producer to always send that value";
+    let remedy = "correct the name in `Order`, or change the producer to always send that value. If such messages need no \
+        order, use `Order::with`, and return `None` for them";
     Some(Finding::warning("order", what, remedy))
 }
 

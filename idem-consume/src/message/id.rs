@@ -1,4 +1,4 @@
-//! What identifies a message, and what orders it.
+//! What identifies a message.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,8 +15,6 @@ use crate::error::{Error, describe};
 use crate::message::origin::{self, POSITION, PRODUCER_ID};
 
 pub(crate) type Headers = [(String, Vec<u8>)];
-
-const EVENT_KEY: &str = decode::EVENT_KEY;
 
 /// The prefixes of CloudEvents attributes in headers: for NATS and HTTP, for Kafka, and two for AMQP.
 pub(crate) const CLOUD_EVENTS_PREFIXES: [&str; 4] = ["ce-", "ce_", "cloudEvents_", "cloudEvents:"];
@@ -65,36 +63,6 @@ pub enum Id {
     Envelope,
     /// An id that is only looked for inside the routes' `Envelope`. Create one with [`Id::inside`].
     Inside(Box<Id>),
-}
-
-/// Selects the messages that run sequentially, in the order in which they arrived. A message that fails blocks those
-/// behind it, until it succeeds or is dead-lettered.
-///
-/// Messages that lack the value count as having the same one. With `Header` and `Field`, the first such message
-/// causes a warning. If a service's routes have an `Envelope`, the value is also looked for inside it.
-///
-/// A dead letter that is replayed comes out of order. So can a message that was dead-lettered without `attempts`: it
-/// has no claim, and may succeed if a crash brings it back. If that matters, give the handler a `version`.
-///
-/// Under `gapless`, a version that arrives before its predecessor waits without blocking the other messages of its key.
-/// On SQS, NATS and Redis, an order makes it wait in the process, so **if such versions fill the prefetch, the missing
-/// one is never fetched**. `gapless` needs no order. Without one, each wait counts as a delivery at the broker, so keep
-/// the broker's limit off or high.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Order {
-    /// No ordering: any message may overtake any other.
-    Any,
-    /// Messages with the same record key on Kafka, routing key on RabbitMQ, subject on NATS, field `key` on Redis, or
-    /// `MessageGroupId` on SQS. Kafka's records without a key have no order.
-    Key,
-    /// Events from idem's outbox with the same key, on any broker: the header `event-key`. Events without a key have no
-    /// order.
-    EventKey,
-    /// Messages with the same value in this header, which is found as for [`Id::Header`].
-    Header(&'static str),
-    /// Messages with the same value at this [pointer](Value::pointer) in a JSON payload.
-    Field(&'static str),
 }
 
 impl Id {
@@ -218,34 +186,6 @@ impl Id {
     }
 }
 
-impl Order {
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        match self {
-            Self::Field(pointer) => check_pointer(pointer),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the message's ordering key: messages with the same one run one at a time. `key` is the broker's own key
-    /// for the message. The result is `None` if the message has no order, and empty if it lacks the header or field.
-    pub(crate) fn lane(&self, payload: &[u8], headers: &Headers, key: Option<&[u8]>) -> Option<Vec<u8>> {
-        let header = |name| decode::header(headers, name).unwrap_or_default().to_vec();
-        match self {
-            Self::Any => None,
-            Self::Key => key.map(<[u8]>::to_vec),
-            Self::EventKey => {
-                // Treat an empty key as no key. No event has an empty one, but Debezium sends the header without a
-                // value for a keyless event.
-                let mut keys = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(EVENT_KEY));
-                let has_key = keys.any(|(_, value)| !value.is_empty());
-                if has_key { Some(header(EVENT_KEY)) } else { None }
-            }
-            Self::Header(name) => Some(header(name)),
-            Self::Field(pointer) => Some(field(payload, headers, pointer).unwrap_or_default()),
-        }
-    }
-}
-
 pub(crate) fn check_pointer(pointer: &str) -> Result<(), Error> {
     if pointer.starts_with('/') {
         return Ok(());
@@ -277,7 +217,7 @@ fn missing_header(payload: &[u8], headers: &Headers, wanted: &str) -> String {
 }
 
 /// Reads the string or integer at this JSON pointer. The result is empty if the field is missing or null.
-fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Vec<u8>, String> {
+pub(super) fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Vec<u8>, String> {
     match decode::field(payload, headers, pointer) {
         Ok(None | Some(Value::Null)) => Ok(Vec::new()),
         Ok(Some(Value::String(text))) => Ok(text.into_bytes()),
@@ -311,18 +251,18 @@ impl Deref for Arrival {
     }
 }
 
-type Read = dyn Fn(&Arrival) -> Result<String, Box<dyn std::error::Error + Send + Sync>> + Send + Sync;
+type Read<T> = dyn Fn(&Arrival) -> Result<T, Box<dyn std::error::Error + Send + Sync>> + Send + Sync;
 
-/// The closure in an [`Id::With`]. Two values are equal only if one is a clone of the other.
-pub struct IdFn(AssertUnwindSafe<Arc<Read>>);
+/// A closure that reads a message, as in [`Id::With`]. Two values are equal only if one is a clone of the other.
+pub struct IdFn<T = String>(AssertUnwindSafe<Arc<Read<T>>>);
 
-impl IdFn {
-    pub(crate) fn new(read: Arc<Read>) -> Self {
+impl<T> IdFn<T> {
+    pub(crate) fn new(read: Arc<Read<T>>) -> Self {
         Self(AssertUnwindSafe(read))
     }
 
     /// Calls the closure. A panic counts as an error, since the message would cause it again in each redelivery.
-    pub(crate) fn call(&self, payload: &[u8], headers: &[(String, Vec<u8>)]) -> Result<String, String> {
+    pub(crate) fn call(&self, payload: &[u8], headers: &[(String, Vec<u8>)]) -> Result<T, String> {
         let arrival = Arrival::new(payload, headers);
         let read = || (self.0.0)(&arrival).map_err(|error| format!("has failed: {}", describe(&*error)));
         catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|panic| {
@@ -333,21 +273,21 @@ impl IdFn {
     }
 }
 
-impl Clone for IdFn {
+impl<T> Clone for IdFn<T> {
     fn clone(&self) -> Self {
         Self::new(Arc::clone(&self.0))
     }
 }
 
-impl PartialEq for IdFn {
+impl<T> PartialEq for IdFn<T> {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for IdFn {}
+impl<T> Eq for IdFn<T> {}
 
-impl fmt::Debug for IdFn {
+impl<T> fmt::Debug for IdFn<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("…")
     }

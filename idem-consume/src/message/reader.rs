@@ -9,7 +9,8 @@ use idem::internal::decode::exact_header;
 
 use crate::brokers::{Capabilities, INBOX};
 use crate::error::Error;
-use crate::message::id::{Headers, Id, NEEDS_ENVELOPE, Order};
+use crate::message::id::{Headers, Id, NEEDS_ENVELOPE};
+use crate::message::order::Order;
 use crate::message::origin;
 
 /// How one consumer reads its messages.
@@ -113,7 +114,7 @@ impl Reader {
     pub(crate) fn check(&self, capabilities: &Capabilities) -> Result<(), Error> {
         self.id.check(capabilities)?;
         self.newest_id().check(capabilities)?;
-        if capabilities.system == INBOX && matches!(self.order, Order::Field(_) | Order::Header(_)) {
+        if capabilities.system == INBOX && matches!(self.order, Order::Field(_) | Order::Header(_) | Order::With(_)) {
             let what = "an inbox orders messages by the ordering key that they were sent with, and cannot keep any \
                 other order across processes. Remove `order`, and set the key with `Event::key` or `Webhook::key`";
             return Err(Error::Settings(what.to_owned()));
@@ -193,6 +194,7 @@ impl Reader {
             // Try a pointer on the outer payload first, since it may name a field of the envelope or lead through it.
             // The exception is the envelope's own id, which is unique and so would order nothing.
             Order::Field(pointer) if pointer != opened.id_field => outside().filter(is_found).or_else(inside),
+            Order::With(_) => self.order.lane(opened.payload(payload), &opened.headers(headers), key),
             _ => inside().filter(is_found).or_else(outside),
         }
     }

@@ -156,6 +156,7 @@ async fn p18_the_service_warns_if_messages_lack_the_configured_ordering_key() {
         }
         let findings = test.settle(test.consumer().order(order).on("#", bill)).await;
         assert_eq!(findings.matches("warning [order]").count(), warnings, "{findings}");
+        assert_eq!(findings.matches("`Order::with`").count(), warnings, "{findings}");
     }
 }
 

@@ -6,7 +6,7 @@ use idem::{Backend, DeadLetters};
 use super::fixture::Fixture;
 use super::trial::{ATTEMPTS, Act, CheckResult, ClosureCall, RunningConsumer, Script, Trial, count, sample};
 use crate::brokers::Broker as _;
-use crate::message::id::Order;
+use crate::message::order::Order;
 
 const SUCCEED: Script = |_, _| Act::Succeed;
 /// A concurrency limit that leaves room for other messages while some hang.

@@ -18,7 +18,7 @@ use crate::consumer::control::Control;
 use crate::delivery::entrance::Limit;
 use crate::error::Error;
 use crate::message::Message;
-use crate::message::id::Order;
+use crate::message::order::Order;
 
 pub(super) type CheckResult<T = ()> = Result<T, BoxError>;
 
