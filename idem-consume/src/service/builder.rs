@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::health::finding::Finding;
 use crate::inbox::Inbox;
 use crate::service::address::ListenAddress;
+use crate::service::content::RouteBy;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
 use crate::service::quotas::Quotas;
@@ -88,6 +89,8 @@ pub(super) struct Settings<DB: Backend> {
     /// The name of the service's own inbox, if events are sent there only because the program named no publisher.
     pub(super) default_publisher: Option<String>,
     pub(super) routes: Arc<RouteWatch>,
+    /// Where the routes of `Service::on` find the type of a broker's message.
+    pub(super) by: RouteBy,
     /// The webhooks that are not yet among the server's routes, with their paths.
     #[cfg(feature = "webhooks")]
     pub(super) webhooks: Vec<(Vec<String>, crate::inbox::Webhook)>,
@@ -181,6 +184,7 @@ impl<DB: Backend> Service<DB> {
             own_inbox: None,
             default_publisher: None,
             routes: Arc::default(),
+            by: RouteBy::default(),
             #[cfg(feature = "webhooks")]
             webhooks: Vec::new(),
             #[cfg(feature = "webhooks")]

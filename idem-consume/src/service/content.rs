@@ -2,12 +2,13 @@
 
 use std::any::Any;
 use std::error::Error as StdError;
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use idem::Received;
 use idem::internal::Caller;
-use idem::internal::decode::exact_header;
+use idem::internal::decode::{exact_header, header};
 
 use crate::error::Error;
 use crate::inbox::resends::ResendWatch;
@@ -16,6 +17,9 @@ use crate::message::reader::OpenEnvelope;
 
 /// The headers that have the type of a CloudEvent in the bindings for NATS and HTTP, Kafka, and AMQP.
 const CLOUD_EVENTS_TYPES: [&str; 4] = ["ce-type", "ce_type", "cloudEvents_type", "cloudEvents:type"];
+
+/// The header with the name of an event from idem's outbox.
+const EVENT_NAME: &str = "event-name";
 
 /// A message as an [extractor](super::FromMessage) gets it. It derefs to an [`Arrival`], which has the payload, the
 /// headers and what the broker says. With an [`Envelope`](super::Envelope), payload and headers are those of the message inside.
@@ -86,7 +90,7 @@ impl RouteBy {
         Self::With(IdFn::new(Arc::new(read)))
     }
 
-    pub(super) fn check(&self) -> Result<(), Error> {
+    fn check(&self) -> Result<(), Error> {
         match self {
             Self::Field(pointer) => check_pointer(pointer),
             _ => Ok(()),
@@ -96,7 +100,7 @@ impl RouteBy {
     /// Returns the types of a message, which routes are matched against. With `AnyName`, these are all names that the
     /// message carries, or the empty type if it has none. Otherwise there is exactly one, and the error says why it
     /// cannot be read.
-    pub(super) fn types(&self, outer: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<String>, String> {
+    fn types(&self, outer: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<String>, String> {
         let message = inner(outer, opened);
         let place = match self {
             Self::AnyName => {
@@ -105,7 +109,7 @@ impl RouteBy {
                 // CloudEvents type headers of the outer broker message, which a producer may also have set.
                 let own = opened.and_then(|opened| exact_header(&opened.headers, "ce-type"));
                 let copies: &[&str] = if own.is_none() { &CLOUD_EVENTS_TYPES } else { &[] };
-                let named = std::iter::once(&"event-name")
+                let named = std::iter::once(&EVENT_NAME)
                     .chain(copies)
                     .filter_map(|name| message.header(name));
                 let named = named.chain(own).filter_map(|name| str::from_utf8(name).ok());
@@ -128,6 +132,54 @@ impl RouteBy {
         Ok(vec![kind.map_err(|fault| {
             format!("the message has no type: `RouteBy::{self:?}` {fault}")
         })?])
+    }
+}
+
+/// How one consumer finds the types of its messages.
+#[derive(Clone, Default)]
+pub(super) struct TypeReader {
+    pub(super) by: RouteBy,
+    /// Whether the events of idem's outbox keep their names, whatever `by` says.
+    keeps_event_names: bool,
+}
+
+impl TypeReader {
+    pub(super) fn new(by: RouteBy) -> Self {
+        Self {
+            by,
+            keeps_event_names: false,
+        }
+    }
+
+    pub(super) fn except_for_events(by: RouteBy) -> Self {
+        Self {
+            keeps_event_names: by != RouteBy::AnyName,
+            by,
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.by.check()
+    }
+
+    /// See [`RouteBy::types`].
+    pub(super) fn types(&self, outer: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<String>, String> {
+        if self.keeps_event_names && header(outer.headers(), EVENT_NAME).is_some() {
+            RouteBy::AnyName.types(outer, opened)
+        } else {
+            self.by.types(outer, opened)
+        }
+    }
+}
+
+/// Replicas compare this text, and waiting messages store it, so it must not change.
+impl fmt::Display for TypeReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.by)?;
+        if self.keeps_event_names {
+            f.write_str(" except for events")?;
+        }
+        Ok(())
     }
 }
 

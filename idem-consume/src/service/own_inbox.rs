@@ -5,7 +5,7 @@ use std::any::Any;
 
 use idem::Backend;
 
-use crate::brokers::Broker;
+use crate::brokers::{Broker, INBOX};
 use crate::consumer::Consumer;
 use crate::error::Error;
 #[cfg(feature = "webhooks")]
@@ -13,7 +13,7 @@ use crate::inbox::Webhook;
 use crate::inbox::{Inbox, Waiting};
 use crate::message::id::Id;
 use crate::service::builder::{Events, Service};
-use crate::service::content::Content;
+use crate::service::content::{Content, RouteBy, TypeReader};
 use crate::service::extract::{FromMessage, Scope};
 use crate::service::handler::{Handler, Parameters};
 use crate::service::router::{Router, refusal_or};
@@ -100,6 +100,29 @@ impl<DB: Backend, S> Service<DB, S> {
     /// ```
     pub fn ignore(self, pattern: &str) -> Self {
         self.with_own_routes(|router| router.ignore(pattern))
+    }
+
+    /// Says where the routes of [`on`](Self::on) find the type of a [broker](Self::broker)'s message, such as the tag of an enum.
+    /// Default: [`RouteBy::AnyName`].
+    ///
+    /// Jobs, webhooks and the events of idem's outbox, which have the header `event-name`, keep their types. Any other message
+    /// that lacks the value becomes a dead letter. If your brokers' messages differ in this, give each broker a [`Router`].
+    ///
+    /// ```
+    /// # use idem::prelude::*;
+    /// # #[idempotent(key = "id", consumer = "book")]
+    /// # async fn book(_: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> { Ok(()) }
+    /// # async fn example(service: Service<Postgres>, stream: impl idem::consumer::Broker) -> anyhow::Result<()> {
+    /// use idem::service::RouteBy;
+    ///
+    /// // Each message is a JSON object such as `{"type": "OrderPaid", "order": 17}`.
+    /// let service = service.broker(stream, Id::Producer).by(RouteBy::Field("/type")).on("OrderPaid", book);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn by(mut self, by: RouteBy) -> Self {
+        self.settings.by = by;
+        self
     }
 
     /// Names the service's own inbox. Default: its namespace. The name is stored with each message, so a deployed service
@@ -258,6 +281,11 @@ impl<DB: Backend, S> Service<DB, S> {
     /// service is about to run, so that the order of the builder's calls does not matter. A second call changes nothing.
     pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
         self.routers = self.routers.into_iter().map(Router::with_default_inbox).collect();
+        for router in &mut self.routers {
+            if router.is_own && router.routes.reader.system != INBOX {
+                router.routes.type_reader = TypeReader::except_for_events(self.settings.by.clone());
+            }
+        }
         if !self.settings.consumes {
             self.settings.monitor.set_ready_once_started();
             // A web process without routes still sends to the service's inbox.

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::inbox::{Waiting, resends};
 use crate::message::id::Id;
 use crate::message::reader::Switch;
-use crate::service::content::RouteBy;
+use crate::service::content::{RouteBy, TypeReader};
 use crate::service::envelope::Envelope;
 use crate::service::envelope::json::seconds;
 use crate::service::extract::Scope;
@@ -235,7 +235,7 @@ impl<DB: Backend, S> Router<DB, S> {
 
     /// Where a message's type comes from. Default: [`RouteBy::AnyName`].
     pub fn by(mut self, by: RouteBy) -> Self {
-        self.routes.by = by;
+        self.routes.type_reader = TypeReader::new(by);
         self
     }
 

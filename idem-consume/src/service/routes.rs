@@ -34,7 +34,7 @@ use crate::message::origin;
 use crate::message::reader::{OpenEnvelope, Reader};
 use crate::replicas::Peers;
 use crate::service::batches::Batcher;
-use crate::service::content::RouteBy;
+use crate::service::content::{RouteBy, TypeReader};
 use crate::service::context::Context;
 use crate::service::duplicates::DuplicateWatch;
 use crate::service::envelope::Envelope;
@@ -52,7 +52,7 @@ pub(super) struct Routes<DB: Backend, S = ()> {
     pub(super) timeout: Option<Duration>,
     pub(super) entries: Vec<RouteEntry<DB, S>>,
     pub(super) ignored: Vec<Pattern>,
-    pub(super) by: RouteBy,
+    pub(super) type_reader: TypeReader,
     pub(super) envelope: Option<Envelope>,
     pub(super) allows_shared_consumers: bool,
 }
@@ -140,7 +140,7 @@ impl<DB: Backend, S> Routes<DB, S> {
             timeout: consumer.timeout,
             entries: Vec::new(),
             ignored: Vec::new(),
-            by: RouteBy::default(),
+            type_reader: TypeReader::default(),
             envelope: None,
             allows_shared_consumers: false,
         }
@@ -166,7 +166,7 @@ impl<DB: Backend, S> Routes<DB, S> {
             timeout: self.timeout,
             entries: entries.collect(),
             ignored: self.ignored,
-            by: self.by,
+            type_reader: self.type_reader,
             envelope: self.envelope,
             allows_shared_consumers: self.allows_shared_consumers,
         }
@@ -174,7 +174,7 @@ impl<DB: Backend, S> Routes<DB, S> {
 
     /// Fails if a pattern or a setting is invalid, or if two handlers would evidently share a claim.
     pub(super) fn check(&self) -> Result<(), Error> {
-        self.by.check()?;
+        self.type_reader.check()?;
         let patterns = self.entries.iter().flat_map(|entry| &entry.patterns);
         for pattern in patterns.chain(&self.ignored) {
             pattern.check().map_err(Error::Settings)?;
@@ -242,7 +242,7 @@ impl<DB: Backend, S> Routes<DB, S> {
 
     /// The indexes of a message's handlers, or why it becomes a dead letter. An ignored message has none.
     fn find(&self, received: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<usize>, String> {
-        let types = self.by.types(received, opened)?;
+        let types = self.type_reader.types(received, opened)?;
         let matching = self.matching(&types);
         if matching.is_empty() && !self.ignores(received, &types) {
             return Err(unrouted_error(&self.name, &types));
@@ -285,8 +285,8 @@ impl<DB: Backend, S> Routes<DB, S> {
     /// they do it in the same way. Closures cannot be compared, so with `RouteBy::With` the text includes the patterns,
     /// and changes whenever they do.
     fn reading(&self) -> String {
-        let mut reading = format!("{:?} {:?}", self.envelope, self.by);
-        if matches!(self.by, RouteBy::With(_)) {
+        let mut reading = format!("{:?} {}", self.envelope, self.type_reader);
+        if matches!(self.type_reader.by, RouteBy::With(_)) {
             let patterns = self.entries.iter().flat_map(|entry| &entry.patterns);
             reading.extend(patterns.flat_map(|pattern| [" ", &pattern.text]));
         }
@@ -450,7 +450,7 @@ impl<DB: Backend> Routes<DB> {
         opened: Option<&OpenEnvelope>,
         context: &Context,
     ) -> Result<(), String> {
-        let types = self.by.types(received, opened)?;
+        let types = self.type_reader.types(received, opened)?;
         let sent = SystemTime::now().checked_sub(received.age_at_delivery());
         let row = origin::text(received, origin::POSITION).and_then(|position| position.parse().ok());
         context
@@ -494,7 +494,7 @@ impl<DB: Backend> Routes<DB> {
     /// Opens a message's envelope, and returns its types. Returns `None` if it cannot be read.
     fn types(&self, message: &Received) -> Option<Vec<String>> {
         let opened = self.reader.open(message.payload(), message.headers()).ok()?;
-        self.by.types(message, opened.as_deref()).ok()
+        self.type_reader.types(message, opened.as_deref()).ok()
     }
 
     /// Returns the function that tells which topics lead to the same handlers, or `None` if there is only one handler.
@@ -506,7 +506,8 @@ impl<DB: Backend> Routes<DB> {
         let routes = Arc::clone(self);
         Some(Arc::new(move |topic| {
             // If the type is read from elsewhere, the topic is still the best guess at which messages are alike.
-            let is_type = matches!(routes.by, RouteBy::AnyName | RouteBy::Topic) && routes.envelope.is_none();
+            let is_type =
+                matches!(routes.type_reader.by, RouteBy::AnyName | RouteBy::Topic) && routes.envelope.is_none();
             let hasher = BuildHasherDefault::<DefaultHasher>::new();
             if !is_type {
                 return (!is_serial).then(|| hasher.hash_one(topic));

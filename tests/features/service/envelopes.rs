@@ -119,9 +119,14 @@ fn send_two_keys(test: &Test, envelope: Envelope) {
 
 #[tokio::test]
 async fn p18_the_ordering_key_is_found_inside_the_envelope() {
-    let inside = ALL
-        .into_iter()
-        .flat_map(|envelope| [(envelope, Order::Field("/id")), (envelope, Order::Header("ce-tag"))]);
+    let inside = ALL.into_iter().flat_map(|envelope| {
+        let orders = [
+            Order::Field("/id"),
+            Order::Header("ce-tag"),
+            super::tagged::by_field("id"),
+        ];
+        orders.map(|order| (envelope, order))
+    });
     for (envelope, order) in inside.chain([(Envelope::CloudEvents, Order::Field("/data/id"))]) {
         let test = Test::new().await;
         test.script.fail("bill 1", Fault::Later);

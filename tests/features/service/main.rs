@@ -27,6 +27,7 @@ mod seeding;
 mod shared_outbox;
 mod state;
 mod stopping;
+mod tagged;
 mod traces;
 
 use std::collections::HashMap;

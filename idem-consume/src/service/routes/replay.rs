@@ -43,7 +43,7 @@ impl<DB: Backend> Routes<DB> {
         // Discard the dead letter if another version of the service stored it just in case, not knowing whether the
         // message is for this handler, and the routes now show that it is not.
         if origin::text(letter, origin::OFFERED_TO) == Some(&self.reading())
-            && let Ok(types) = self.by.types(letter, message.opened.as_deref())
+            && let Ok(types) = self.type_reader.types(letter, message.opened.as_deref())
             && !self
                 .select(&self.matching(&types))
                 .any(|entry| entry.declared.consumer == consumer)
