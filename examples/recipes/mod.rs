@@ -5,6 +5,7 @@ mod deadline;
 mod existing_code;
 mod exporters;
 mod fault_injection;
+mod methods;
 mod middleware;
 mod outgoing_webhooks;
 mod payloads;

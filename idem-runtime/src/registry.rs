@@ -2,6 +2,7 @@
 //! handler here.
 
 pub(crate) mod calls;
+mod path;
 pub(crate) mod recorded;
 pub(crate) mod retain;
 pub(crate) mod windows;
@@ -83,6 +84,8 @@ pub struct Handler {
     pub time: Option<&'static str>,
     /// The handler's module.
     pub module: &'static str,
+    /// Returns the name of a type that is declared inside the function.
+    marker: Option<fn() -> &'static str>,
     /// The handler's file, as the compiler names it.
     pub file: &'static str,
     /// The line of the attribute.
@@ -172,6 +175,7 @@ impl Handler {
             effect_facts: &[],
             time: None,
             module: "",
+            marker: None,
             file: "",
             line: 0,
         }
@@ -332,6 +336,12 @@ impl Handler {
         self.line = line;
         self
     }
+
+    #[must_use]
+    pub const fn around<Marker>(mut self) -> Self {
+        self.marker = Some(std::any::type_name::<Marker>);
+        self
+    }
 }
 
 /// Registers a handler. A macro is needed so that the file and line are those of the user's attribute.
@@ -339,12 +349,16 @@ impl Handler {
 #[macro_export]
 macro_rules! __register {
     ($handler:expr) => {
-        $crate::expansion::submit! {
-            $handler.at(
-                $crate::expansion::module_path!(),
-                $crate::expansion::file!(),
-                $crate::expansion::line!(),
-            )
-        }
+        const _: () = {
+            enum __IdemMarker {}
+
+            $crate::expansion::submit! {
+                $handler.around::<__IdemMarker>().at(
+                    $crate::expansion::module_path!(),
+                    $crate::expansion::file!(),
+                    $crate::expansion::line!(),
+                )
+            }
+        };
     };
 }

@@ -184,7 +184,7 @@ impl HandlerEntrance {
     /// Creates the entrance of a routed handler, in a consumer with this `limit`. `connections` is the service's default limit.
     pub(crate) fn routed(workload: &Arc<Workload>, has_queue: bool, limit: &Limit, connections: &Limit) -> Arc<Self> {
         let declared = workload.declared;
-        let owner = Owner::Handler(declared.module, declared.name);
+        let owner = Owner::Handler(declared.path());
         let mut entrance = Self::new(limit, limit.places.share(owner.clone()));
 
         // Under a limit that the user chose, the handlers have to share the connections fairly too. A call with effects

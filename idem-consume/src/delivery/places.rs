@@ -57,7 +57,7 @@ pub(crate) enum Owner {
     /// A consumer: for its closure, or for messages that reach no handler.
     Consumer(String),
     /// A routed handler, by the path of its function.
-    Handler(&'static str, &'static str),
+    Handler(String),
 }
 
 /// One owner's access to the places.
@@ -232,7 +232,7 @@ mod tests {
 
     fn handlers<const N: usize>(size: usize, names: [&'static str; N]) -> [Share; N] {
         let places = Places::new(size);
-        names.map(|name| places.share(Owner::Handler("", name)))
+        names.map(|name| places.share(Owner::Handler(name.to_owned())))
     }
 
     fn take_all(share: &Share) -> Vec<Permit> {

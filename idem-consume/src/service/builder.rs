@@ -55,7 +55,7 @@ use crate::service::server::{Listen, Served};
 ///
 /// | To | Call |
 /// |---|---|
-/// | route messages | [`on`](Self::on), after [`state`](Self::state) if a handler takes one; `S` is its type |
+/// | route messages | [`on`](Self::on), after [`state`](Self::state) if a handler takes one or is a method; `S` is its type |
 /// | receive them | `webhook`, `schedule` or [`broker`](Self::broker) |
 /// | bound all handlers, or one | [`timeout`](Self::timeout), [`limit`](Self::limit), [`limit_of`](Self::limit_of), [`rate_of`](Self::rate_of), [`shared_rate_of`](Self::shared_rate_of) |
 /// | trace and rerun finished messages | [`keep_finished`](Self::keep_finished) |
@@ -222,7 +222,7 @@ impl<DB: Backend> Service<DB> {
     }
 
     /// Sets the value that handlers receive as [`State`](super::State), such as the client of a provider. Each call gets a
-    /// clone.
+    /// clone. The receiver of a [handler that is a method](super::Handler) comes from it too.
     ///
     /// ```
     /// use idem::prelude::*;

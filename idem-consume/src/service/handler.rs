@@ -1,4 +1,4 @@
-//! Turns an `#[idempotent]` function into something that a router can store and call.
+//! Turns an `#[idempotent]` function or [method](super::method) into something that a router can store and call.
 //!
 //! The function's shape, its future, its result and each parameter have separate bounds, so that rustc reports the one
 //! that does not fit.
@@ -13,19 +13,23 @@ use idem::Backend;
 use idem::delivery::Workers;
 use idem::error::{AsError, Marked};
 use idem::failures::{Handled, On};
-use idem::retention::{Handler as Declared, handlers};
+use idem::retention::Handler as Declared;
 
 use crate::service::content::Content;
 use crate::service::extract::{FromMessage, Scope};
 
 /// A function that a [`Router`](super::Router) can call: one under `#[idempotent]` whose first parameter is the
-/// transaction, and which has up to eight more. `P` is the tuple of their types.
+/// transaction, and which has up to eight more. `P` stands for their types.
+///
+/// It may be a method that takes `&self` or `self: Arc<Self>`. The service's [state](crate::Service::state) then has to be a
+/// `Self` or an `Arc<Self>`, or to provide one of the two through axum's [`FromRef`](axum::extract::FromRef). As with a `State`,
+/// each call gets a clone.
 #[diagnostic::on_unimplemented(
     message = "this is not a handler that a router can call",
     label = "expected an `#[idempotent]` function, with the transaction first and at most eight more parameters",
-    note = "pass the function's name, without calling it; it cannot have `pool`",
+    note = "pass the function's name, without calling it; if its attribute has `pool`, remove that",
     note = "settings such as `rate_of` take that function too, and not its consumer's name",
-    note = "a method cannot be a handler; write a function whose parameter `State(app): State<App>` replaces `self`"
+    note = "a method has to take `&self` or `self: Arc<Self>`; put what it changes into a `Mutex`"
 )]
 pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.
@@ -36,19 +40,32 @@ pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
 impl<DB, H, P, Kind> Handler<DB, P, Kind> for H
 where
     DB: Backend,
-    H: Function<DB, P, Future: Send + 'static + Future<Output: Returned<Kind>>> + Send + Sync + 'static,
+    H: Function<DB, P, Call: Deliver<Kind>> + Send + Sync + 'static,
 {
     fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<HandlerRun, HandlerError>> {
-        let delivery = self.start(source, parameters);
-        Box::pin(async { delivery.await.erase() })
+        self.start(source, parameters).deliver()
     }
 }
 
 /// The shape of a [`Handler`].
 pub trait Function<DB: Backend, P> {
-    type Future: Future;
+    type Call;
 
-    fn start(&self, source: On<Workers<DB>>, parameters: P) -> Self::Future;
+    fn start(&self, source: On<Workers<DB>>, parameters: P) -> Self::Call;
+}
+
+/// A call of a [`Handler`] that can run in a task of its own.
+pub trait Deliver<Kind> {
+    fn deliver(self) -> Delivering;
+}
+
+/// The future of a handler that borrows nothing.
+pub struct Started<F>(pub(super) F);
+
+impl<F: Future<Output: Returned<Kind>> + Send + 'static, Kind> Deliver<Kind> for Started<F> {
+    fn deliver(self) -> Delivering {
+        Box::pin(async { self.0.await.erase() })
+    }
 }
 
 /// The result of a [`Handler`].
@@ -98,8 +115,8 @@ impl<S, T: FromMessage<S>, const N: usize> Parameter<S, N> for T {
     }
 }
 
-/// A handler's parameters after the transaction, as a tuple.
-pub trait Parameters<S>: Sized {
+/// A handler's parameters, other than the transaction. For a method, `Via` says how the state provides its receiver.
+pub trait Parameters<S, Via = ()>: Sized {
     #[doc(hidden)]
     const SCOPES: &[Scope];
 
@@ -108,8 +125,8 @@ pub trait Parameters<S>: Sized {
     fn take(messages: Messages<'_>, state: &S) -> Result<Self, ExtractorError>;
 }
 
-macro_rules! arities {
-    ($(($($parameter:ident $position:literal),*))*) => {$(
+macro_rules! functions {
+    ($($parameter:ident $position:literal),*) => {
         impl<S, $($parameter: Parameter<S, $position>),*> Parameters<S> for ($($parameter,)*) {
             const SCOPES: &[Scope] = &[$($parameter::SCOPE),*];
 
@@ -126,27 +143,33 @@ macro_rules! arities {
             Func: Fn(On<Workers<DB>>, $($parameter),*) -> Fut,
             Fut: Future,
         {
-            type Future = Fut;
+            type Call = Started<Fut>;
 
             #[allow(non_snake_case, reason = "each value has the name of its type")]
-            fn start(&self, source: On<Workers<DB>>, ($($parameter,)*): ($($parameter,)*)) -> Fut {
-                self(source, $($parameter),*)
+            fn start(&self, source: On<Workers<DB>>, ($($parameter,)*): ($($parameter,)*)) -> Self::Call {
+                Started(self(source, $($parameter),*))
             }
         }
-    )*};
+    };
 }
 
-arities! {
-    ()
-    (A 2)
-    (A 2, B 3)
-    (A 2, B 3, C 4)
-    (A 2, B 3, C 4, D 5)
-    (A 2, B 3, C 4, D 5, E 6)
-    (A 2, B 3, C 4, D 5, E 6, F 7)
-    (A 2, B 3, C 4, D 5, E 6, F 7, G 8)
-    (A 2, B 3, C 4, D 5, E 6, F 7, G 8, H 9)
+/// Calls a macro with each list of parameters that a handler may have, and their positions.
+macro_rules! for_each_arity {
+    ($implement:ident) => {
+        $implement!();
+        $implement!(A 2);
+        $implement!(A 2, B 3);
+        $implement!(A 2, B 3, C 4);
+        $implement!(A 2, B 3, C 4, D 5);
+        $implement!(A 2, B 3, C 4, D 5, E 6);
+        $implement!(A 2, B 3, C 4, D 5, E 6, F 7);
+        $implement!(A 2, B 3, C 4, D 5, E 6, F 7, G 8);
+        $implement!(A 2, B 3, C 4, D 5, E 6, F 7, G 8, H 9);
+    };
 }
+pub(super) use for_each_arity;
+
+for_each_arity!(functions);
 
 /// The result of a successful call: whether the handler's body ran, or the message was skipped as a duplicate.
 pub struct HandlerRun {
@@ -191,7 +214,7 @@ pub(super) type ErasedHandler<DB, S = ()> =
 pub(super) type Delivering = BoxFuture<'static, Result<HandlerRun, HandlerError>>;
 
 /// Wraps a handler in a closure that runs its extractors and then calls it.
-pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(
+pub(super) fn erase<DB: Backend, S, P: Parameters<S, Via>, Kind, Via>(
     handler: impl Handler<DB, P, Kind>,
 ) -> ErasedHandler<DB, S> {
     Arc::new(move |source, messages, state| Ok(handler.call(source, P::take(messages, state)?)))
@@ -223,46 +246,16 @@ pub(super) fn takes_batches(declared: &Declared, scopes: &[Scope]) -> Result<boo
 
 /// Finds what the attribute has registered for a function, by the name of its type. Anything other than one clear match
 /// is refused.
-///
-/// A typed link is not possible while programs pass the function itself to `on`: a function's type can have no trait of
-/// its own. Nor can the attribute register that type's id, because it cannot name the function: it does not see whether
-/// the function is free or in an `impl`, and the function is generic over its source.
 pub(super) fn declared<H>() -> Result<&'static Declared, String> {
-    // Remove everything in angle brackets: a method's path may begin with `<Type as Trait>`, and the arguments of a
-    // generic function follow its name.
-    let mut depth = 0_usize;
-    let outside_brackets = type_name::<H>().chars().filter(|character| {
-        depth += usize::from(*character == '<');
-        let is_outside = depth == 0;
-        depth = depth.saturating_sub(usize::from(*character == '>'));
-        is_outside
-    });
-    let path: String = outside_brackets.collect();
-
-    // A type's name has no raw identifiers, but a module's path has, as in `shop::r#type`.
-    let module_of = |handler: &Declared| handler.module.replace("r#", "");
-    let is_named = |handler: &&Declared| {
-        let scope = path
-            .strip_suffix(handler.name.trim_start_matches("r#"))
-            .filter(|scope| scope.ends_with("::"));
-        scope.is_some_and(|scope| {
-            scope
-                .strip_prefix(&module_of(handler))
-                .is_some_and(|rest| rest.starts_with("::"))
-        })
-    };
-    // A handler with the same name in a parent module matches too, so take the one in the innermost module.
-    let innermost = handlers().filter(is_named).map(|handler| handler.module.len()).max();
-    let mut found = handlers()
-        .filter(is_named)
-        .filter(|handler| Some(handler.module.len()) == innermost);
-    match (found.next(), found.next()) {
-        (Some(declared), None) => Ok(declared),
-        (Some(_), Some(_)) => Err(format!(
-            "several handlers in the same module have the name `{path}`. Rename one of them"
+    let name = type_name::<H>();
+    match Declared::of_function(name)[..] {
+        [declared] => Ok(declared),
+        [first, ..] => Err(format!(
+            "several handlers have the path `{}`. Rename one of them",
+            first.path()
         )),
-        (None, _) => Err(format!(
-            "`{path}` is not a free function under `#[idempotent]`; pass the handler itself to `on`, not a closure around it"
+        [] => Err(format!(
+            "`{name}` is not under `#[idempotent]`; pass the handler itself to `on`, not a closure around it"
         )),
     }
 }

@@ -22,8 +22,8 @@ const NO_INBOX: &str = "the service has no inbox of its own on this database; ad
     your `Inbox` as a `State`";
 
 impl<DB: Backend, S> Service<DB, S> {
-    /// Calls this handler for each message whose type matches the [pattern](Router::on). If the handler takes a `State`,
-    /// call [`state`](Self::state) first.
+    /// Calls this handler for each message whose type matches the [pattern](Router::on). If the handler takes a `State`
+    /// or is a [method](Handler), call [`state`](Self::state) first.
     ///
     /// The messages come from the service's own [inbox](Self::inbox), and from each [`broker`](Self::broker). These routes have
     /// safer defaults than a [`Consumer`] that runs by itself:
@@ -50,10 +50,10 @@ impl<DB: Backend, S> Service<DB, S> {
     ///     Ok(Service::new(&pool, "shop").on("user.created", welcome).run().await?)
     /// }
     /// ```
-    pub fn on<H, P, Kind>(self, pattern: &str, handler: H) -> Self
+    pub fn on<H, P, Kind, Via>(self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         self.with_own_routes(|router| router.on(pattern, handler))
     }
@@ -72,10 +72,10 @@ impl<DB: Backend, S> Service<DB, S> {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn on_lagging<H, P, Kind>(self, pattern: &str, handler: H) -> Self
+    pub fn on_lagging<H, P, Kind, Via>(self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         self.with_own_routes(|router| router.on_lagging(pattern, handler))
     }

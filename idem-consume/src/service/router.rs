@@ -94,19 +94,19 @@ impl<DB: Backend, S> IntoRouter<DB, S> for Router<DB, S> {
 
 impl Consumer {
     /// Starts the consumer's routes: see [`Router::on`]. Make its other settings first.
-    pub fn on<DB: Backend, S, H, P, Kind>(self, pattern: &str, handler: H) -> Router<DB, S>
+    pub fn on<DB: Backend, S, H, P, Kind, Via>(self, pattern: &str, handler: H) -> Router<DB, S>
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         self.into_routes().on(pattern, handler)
     }
 
     /// Starts the consumer's routes with a handler that may lag behind: see [`Router::on_lagging`].
-    pub fn on_lagging<DB: Backend, S, H, P, Kind>(self, pattern: &str, handler: H) -> Router<DB, S>
+    pub fn on_lagging<DB: Backend, S, H, P, Kind, Via>(self, pattern: &str, handler: H) -> Router<DB, S>
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         self.into_routes().on_lagging(pattern, handler)
     }
@@ -145,10 +145,10 @@ impl<DB: Backend, S> Router<DB, S> {
     ///
     /// A handler with `each` takes a `Vec` of extractors, and gets up to 128 messages that are waiting: see
     /// [batches](https://docs.rs/idem-sqlx/latest/idem/guide/going_faster/index.html#batch-handlers).
-    pub fn on<H, P, Kind>(mut self, pattern: &str, handler: H) -> Self
+    pub fn on<H, P, Kind, Via>(mut self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         let pattern = Pattern::new(pattern);
         self.takes_inbox |= P::SCOPES.contains(&Scope::Inbox);
@@ -160,10 +160,10 @@ impl<DB: Backend, S> Router<DB, S> {
 
     /// Routes the messages that match `pattern` to `handler`. Fails if that is not an `#[idempotent]` function, or if
     /// its parameters do not fit its attribute.
-    fn add_route<H, P, Kind>(&mut self, pattern: Pattern, handler: H) -> Result<(), String>
+    fn add_route<H, P, Kind, Via>(&mut self, pattern: Pattern, handler: H) -> Result<(), String>
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         let declared = declared::<H>()?;
         let takes_batches = takes_batches(declared, P::SCOPES)?;
@@ -214,10 +214,10 @@ impl<DB: Backend, S> Router<DB, S> {
     /// inbox.consumer().on("invoice.paid", book).on_lagging("invoice.created", mail)
     /// # }
     /// ```
-    pub fn on_lagging<H, P, Kind>(self, pattern: &str, handler: H) -> Self
+    pub fn on_lagging<H, P, Kind, Via>(self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
-        P: Parameters<S>,
+        P: Parameters<S, Via>,
     {
         let mut router = self.on(pattern, handler);
         for entry in &mut router.routes.entries {

@@ -535,7 +535,7 @@ impl<DB: Backend> Routes<DB> {
         let handler = |function: Function<'_, DB, ()>| {
             let mut handler = replicas::Handler::default();
             function.declared.consumer.clone_into(&mut handler.consumer);
-            handler.function = format!("{}::{}", function.declared.module, function.declared.name);
+            handler.function = function.declared.path();
             handler.patterns = function.patterns().cloned().collect();
             handler.is_lagging = function.entries.iter().all(|entry| entry.is_lagging);
             handler

@@ -13,12 +13,33 @@ pub(crate) struct Sketch {
     pub(crate) function: String,
     crate_name: &'static str,
     allows_shared_consumer: bool,
+    /// The type that has the handler as its method `handle`.
+    method_of: Option<Receiver>,
     /// The parts of the normal form. A later one replaces an earlier one.
     parts: Vec<(&'static str, String)>,
     effects: Vec<(&'static str, &'static str, bool)>,
     windows: Vec<(&'static str, Retain)>,
     /// Without patterns, the handler is linked, but not routed.
     route: Route,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Receiver {
+    Orders,
+    Payouts,
+}
+
+/// The names of these two types end as those of the attribute's markers in two methods would.
+mod orders {
+    pub(super) mod handle {
+        pub(crate) enum Marker {}
+    }
+}
+
+mod payouts {
+    pub(super) mod handle {
+        pub(crate) enum Marker {}
+    }
 }
 
 /// A handler for the type `paid`, whose function has the consumer's name.
@@ -28,6 +49,7 @@ pub(crate) fn handler(consumer: &str) -> Sketch {
         function: consumer.to_owned(),
         crate_name: "shop",
         allows_shared_consumer: false,
+        method_of: None,
         parts: vec![("key", "MessageId".to_owned()), ("body", consumer.to_owned())],
         effects: Vec::new(),
         windows: Vec::new(),
@@ -54,6 +76,11 @@ impl Sketch {
     pub(crate) fn named(mut self, function: &str) -> Self {
         function.clone_into(&mut self.function);
         self
+    }
+
+    pub(crate) fn method_of(mut self, receiver: Receiver) -> Self {
+        self.method_of = Some(receiver);
+        self.named("handle")
     }
 
     pub(crate) fn in_crate(mut self, name: &'static str) -> Self {
@@ -132,6 +159,11 @@ impl Sketch {
             .normal_form(parts.leak())
             .effect_facts(effects.leak())
             .at(self.crate_name, "", 0);
+        match self.method_of {
+            Some(Receiver::Orders) => handler = handler.around::<orders::handle::Marker>(),
+            Some(Receiver::Payouts) => handler = handler.around::<payouts::handle::Marker>(),
+            None => {}
+        }
         if self.allows_shared_consumer {
             handler = handler.allow_shared_consumer();
         }

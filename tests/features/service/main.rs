@@ -20,6 +20,7 @@ mod hazards;
 mod identities;
 mod life;
 mod logs;
+mod methods;
 mod pool_hooks;
 mod pooler;
 mod routes;

@@ -10,17 +10,7 @@ async fn bill(_: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()
     Ok(())
 }
 
-struct App;
-
-impl App {
-    #[idempotent(key = "id", consumer = "shipping")]
-    async fn ship(&self, _: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
-        Ok(())
-    }
-}
-
 fn services(pool: &PgPool) {
-    let _ = Service::new(pool, "shop").on("paid", App::ship);
     let _ = Service::new(pool, "shop").schedule("0 3 * * *", bill);
     let _ = Service::new(pool, "shop").shared_rate_of("billing", 5, Duration::from_secs(1));
 }

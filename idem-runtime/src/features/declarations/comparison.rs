@@ -201,7 +201,7 @@ impl<'a> Comparison<'a> {
         }
         let old = old.declaration;
         let has_same_type = new.message_type.is_some() && new.message_type == old.message_type;
-        new.crate_name() == old.crate_name() && (new.function == old.function || new.body == old.body || has_same_type)
+        new.crate_name() == old.crate_name() && (new.is_same_function(old) || new.body == old.body || has_same_type)
     }
 
     /// Whether some message type is routed to both declarations.
@@ -219,7 +219,7 @@ impl<'a> Comparison<'a> {
     /// messages. The consumer name alone does not tell, because several functions may share it, each for its own
     /// messages.
     pub(super) fn succeeds(&self, new: &Declaration, old: OldDeclaration<'_>) -> bool {
-        let is_same_function = new.function == old.declaration.function;
+        let is_same_function = new.is_same_function(old.declaration);
         match (&old.declaration.route, &new.route) {
             (Some(_), Some(_)) => is_same_function || self.share_a_type(old.declaration, new),
             // The function had a route, and has none in this program. A service may contain a function that only
@@ -244,10 +244,10 @@ impl<'a> Comparison<'a> {
     pub(super) fn appears_in_place_of(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
         let has_disappeared = !self
             .declared_for(old.consumer)
-            .any(|other| other.function == old.declaration.function);
+            .any(|other| other.is_same_function(old.declaration));
         let is_new = !self
             .recorded_for(old.consumer)
-            .any(|other| other.is_current() && other.declaration.function == new.function);
+            .any(|other| other.is_current() && other.declaration.is_same_function(new));
         has_disappeared && is_new
     }
 }

@@ -17,8 +17,11 @@ use idem_duration as duration;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Declaration {
-    /// The function's path.
+    /// The function's module and name.
     pub(super) function: String,
+    /// The full path of a routed method, which tells it from a method of another type that has the same `function`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    method: Option<String>,
     /// A hash of the body's tokens.
     pub(super) body: String,
     /// The type from which the key reads a field. For a function without a route, it is used to guess which messages
@@ -126,7 +129,8 @@ impl Declaration {
             },
         });
         Self {
-            function: format!("{}::{}", handler.module, handler.name),
+            function: handler.path_in_module(),
+            method: route.as_ref().and_then(|_| handler.path_in_item()),
             body: part("body").unwrap_or_default(),
             message_type: part("message_type"),
             keys: Keys {
@@ -143,21 +147,20 @@ impl Declaration {
         }
     }
 
+    /// Whether both are the same function. That stays so if a function becomes a method, or a method gets a route.
+    pub(super) fn is_same_function(&self, other: &Self) -> bool {
+        match (&self.method, &other.method) {
+            (Some(own), Some(theirs)) => own == theirs,
+            _ => self.function == other.function,
+        }
+    }
+
     /// Returns the declaration that the function would have if it took its payload as this type, and not as `Json`.
     pub(super) fn without_json(&self, payload_type: &str) -> Self {
-        let mut plain = self.clone();
-        let keys = &mut plain.keys;
-        let optional = [
-            &mut keys.business_key,
-            &mut keys.version,
-            &mut keys.gapless,
-            &mut keys.time,
-            &mut keys.fingerprint,
-        ];
-        for expression in optional.into_iter().flatten().chain([&mut keys.key]) {
-            *expression = replace_name(expression, "Json", payload_type);
+        Self {
+            keys: self.keys.renamed("Json", payload_type),
+            ..self.clone()
         }
-        plain
     }
 
     /// The crate that holds the function.
@@ -207,6 +210,22 @@ impl Provider {
 }
 
 impl Keys {
+    /// Returns these keys with another name for one of their parameters.
+    pub(super) fn renamed(&self, old: &str, new: &str) -> Self {
+        let mut keys = self.clone();
+        let optional = [
+            &mut keys.business_key,
+            &mut keys.version,
+            &mut keys.gapless,
+            &mut keys.time,
+            &mut keys.fingerprint,
+        ];
+        for expression in optional.into_iter().flatten().chain([&mut keys.key]) {
+            *expression = replace_name(expression, old, new);
+        }
+        keys
+    }
+
     /// Returns the name and the value of each argument that the attribute sets.
     pub(super) fn arguments(&self) -> Vec<(&'static str, &str)> {
         let all = [
@@ -241,7 +260,8 @@ impl fmt::Display for Declaration {
         let arguments = self.keys.arguments().into_iter();
         let mut parts: Vec<String> = arguments.map(|(name, value)| format!("{name} = {value}")).collect();
         parts.extend(self.effects.iter().map(Effect::to_string));
-        write!(f, "{}({})", self.function, parts.join(", "))?;
+        let path = self.method.as_ref().unwrap_or(&self.function);
+        write!(f, "{path}({})", parts.join(", "))?;
         let Some(route) = &self.route else { return Ok(()) };
         let Address { name, queue, .. } = &route.address;
         let patterns = route.patterns.join("`, `");

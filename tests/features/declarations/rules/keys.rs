@@ -2,7 +2,7 @@
 
 use super::store::Store;
 use crate::assert_has;
-use crate::sketch::{Sketch, handler, plain_program, service};
+use crate::sketch::{Receiver, Sketch, handler, plain_program, service};
 
 fn book() -> Sketch {
     handler("book")
@@ -101,6 +101,40 @@ async fn p21_each_harmless_change_starts_without_warnings_and_can_be_rolled_back
         store.start(&service(&[book()])).await;
         assert_eq!(store.start(&service(std::slice::from_ref(&new))).await, "", "{new:?}");
     }
+}
+
+#[tokio::test]
+async fn p21_a_function_becomes_a_method_without_an_acceptance_unless_its_key_changes() {
+    let store = Store::new().await;
+    let with_keys_from = |source: &str| {
+        let keyed = book().with("key", &format!("({source}, MessageId)"));
+        let keyed = keyed.with("business_key", &format!("({source}, Json.order)"));
+        keyed.effect("charge", "STRIPE")
+    };
+    let function = [with_keys_from("State.shop").named("handle")];
+    let method = |source| {
+        service(&[with_keys_from(source)
+            .with("body", "edited")
+            .method_of(Receiver::Orders)])
+    };
+    store.begin_with(&function).await;
+
+    assert_has(
+        &store.refusal(&method("self.region")).await.to_string(),
+        &["another `key`"],
+    );
+    assert_eq!(store.start(&method("self.shop")).await, "");
+    assert_eq!(store.start(&service(&function)).await, "");
+}
+
+#[tokio::test]
+async fn p21_a_method_is_not_compared_with_its_namesake_on_another_type() {
+    let store = Store::new().await;
+    let orders = book().allow_shared_consumer().method_of(Receiver::Orders);
+    let payouts = orders.clone().method_of(Receiver::Payouts).on("sent");
+    let payouts = payouts.with("key", "Json.id").with("body", "payouts");
+    store.begin_with(std::slice::from_ref(&orders)).await;
+    assert_eq!(store.start(&service(&[orders, payouts])).await, "");
 }
 
 /// That also applies to a rollback.

@@ -88,7 +88,7 @@ fn exchange<'a, 'n>(
     address: &Address,
 ) -> Option<(&'a str, &'n str)> {
     let is_renamed = !comparison.links(old.consumer)
-        && (old.declaration.function == new.declaration.function || old.declaration.body == new.declaration.body);
+        && (old.declaration.is_same_function(&new.declaration) || old.declaration.body == new.declaration.body);
     let at_address = |other: &&OldDeclaration<'_>| other.declaration.address() == Some(address);
     let latest = comparison
         .recorded
