@@ -11,7 +11,7 @@ use crate::delivery::entrance::next_pause;
 use crate::delivery::record::HandlerCall;
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::result::Interruption;
-use crate::delivery::state::{Blocker, CallState, Wait};
+use crate::delivery::state::{Blocker, CallState, Wait, WaitReason};
 use crate::delivery::store::{NewCopy, Parcel, Purpose, Store};
 use crate::error::{Error, Resubscribe, describe};
 use crate::health::wait::Why;
@@ -39,6 +39,10 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// retried as without an inbox: they may well succeed before the inbox has room again.
     pub(super) async fn park(&mut self, waits: Vec<(usize, Wait)>) {
         self.has_tried_inbox = true;
+        // After a snooze, nothing is wrong, so let other messages run meanwhile. Their copies can then share a statement.
+        if waits.iter().all(|(_, wait)| wait.reason == WaitReason::Snoozed) {
+            self.slot = None;
+        }
         let stored = self.store_copies(copies_of(&self.calls, &waits)).await;
         for (index, _) in waits {
             self.calls[index].park(stored.is_ok());
