@@ -219,7 +219,9 @@ impl<'a> Comparison<'a> {
     /// messages. The consumer name alone does not tell, because several functions may share it, each for its own
     /// messages.
     pub(super) fn succeeds(&self, new: &Declaration, old: OldDeclaration<'_>) -> bool {
-        let is_same_function = new.is_same_function(old.declaration);
+        // A method with the same name is another handler if the program has both. Otherwise its type may have been renamed.
+        let is_namesake = new.function == old.declaration.function;
+        let is_same_function = new.is_same_function(old.declaration) || is_namesake && !self.has_function_of(old);
         match (&old.declaration.route, &new.route) {
             (Some(_), Some(_)) => is_same_function || self.share_a_type(old.declaration, new),
             // The function had a route, and has none in this program. A service may contain a function that only
@@ -242,12 +244,14 @@ impl<'a> Comparison<'a> {
 
     /// Whether the program lacks the function of `old`, and `new` is a function that was not recorded for its consumer.
     pub(super) fn appears_in_place_of(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
-        let has_disappeared = !self
-            .declared_for(old.consumer)
-            .any(|other| other.is_same_function(old.declaration));
         let is_new = !self
             .recorded_for(old.consumer)
             .any(|other| other.is_current() && other.declaration.is_same_function(new));
-        has_disappeared && is_new
+        !self.has_function_of(old) && is_new
+    }
+
+    fn has_function_of(&self, old: OldDeclaration<'_>) -> bool {
+        self.declared_for(old.consumer)
+            .any(|other| other.is_same_function(old.declaration))
     }
 }

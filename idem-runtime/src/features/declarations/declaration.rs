@@ -155,6 +155,11 @@ impl Declaration {
         }
     }
 
+    /// Whether this is a routed method.
+    pub(super) fn is_method(&self) -> bool {
+        self.method.is_some()
+    }
+
     /// Returns the declaration that the function would have if it took its payload as this type, and not as `Json`.
     pub(super) fn without_json(&self, payload_type: &str) -> Self {
         Self {

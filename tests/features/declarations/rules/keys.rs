@@ -125,6 +125,15 @@ async fn p21_a_function_becomes_a_method_without_an_acceptance_unless_its_key_ch
     );
     assert_eq!(store.start(&method("self.shop")).await, "");
     assert_eq!(store.start(&service(&function)).await, "");
+
+    // A method can have both a receiver and a `State`.
+    store
+        .begin_with(&[with_keys_from("State.shop").method_of(Receiver::Orders)])
+        .await;
+    assert_has(
+        &store.refusal(&method("self.shop")).await.to_string(),
+        &["another `key`"],
+    );
 }
 
 #[tokio::test]
@@ -134,6 +143,9 @@ async fn p21_a_method_is_not_compared_with_its_namesake_on_another_type() {
     let payouts = orders.clone().method_of(Receiver::Payouts).on("sent");
     let payouts = payouts.with("key", "Json.id").with("body", "payouts");
     store.begin_with(std::slice::from_ref(&orders)).await;
+    // Without the first method, this may be the same one on a renamed type.
+    let renamed = service(std::slice::from_ref(&payouts));
+    assert_has(&store.refusal(&renamed).await.to_string(), &["another `key`"]);
     assert_eq!(store.start(&service(&[orders, payouts])).await, "");
 }
 

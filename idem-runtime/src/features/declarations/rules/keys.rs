@@ -140,9 +140,13 @@ fn lives_on(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
 
 /// Returns the first unsafe difference between two declarations, or `None` if the change is harmless.
 fn difference(old: &Declaration, new: &Declaration) -> Option<Difference> {
-    // A method's receiver comes from the state, so `self.shop` is the key that a function reads as `State.shop`.
-    let old_keys = old.keys.renamed("self", "State");
-    let new_keys = new.keys.renamed("self", "State");
+    let mut old_keys = old.keys.clone();
+    let mut new_keys = new.keys.clone();
+    // When a function becomes a method, its `State` becomes the receiver, so `self.shop` is the key that was `State.shop`.
+    if old.is_method() != new.is_method() {
+        old_keys = old_keys.renamed("self", "State");
+        new_keys = new_keys.renamed("self", "State");
+    }
     if let Some(what) = difference_of_keys(&old_keys, &new_keys) {
         return Some(Difference {
             what: what.to_owned(),
