@@ -88,17 +88,25 @@ pub(crate) fn undated(consumer: &str, reader: &Reader, opened: Option<&OpenEnvel
 /// Returns a warning if a message lacks the field or header that the consumer orders by. `lane` is the message's
 /// ordering key, which is empty in that case.
 pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> Option<Finding> {
-    let lacks_value = matches!(order, Order::Field(_) | Order::Header(_)) && lane?.is_empty();
-    if !lacks_value {
+    if !lane?.is_empty() {
         return None;
     }
+    let remedy = match order {
+        Order::Field(_) | Order::Header(_) => {
+            "correct the name in `Order`, or change the producer to always send that value. If such messages need no \
+             order, use `Order::with`, and return `Ok(None)` for them"
+        }
+        Order::With(_) => {
+            "check why the closure has failed or returned an empty key, and return `Ok(None)` for a message that needs \
+             no order"
+        }
+        Order::Any | Order::Key | Order::EventKey => return None,
+    };
 
     let what = format!(
         "`Order::{order:?}` finds no value in a message from the source `{consumer}`. All such messages run one at a \
          time, and may overtake the others"
     );
-    let remedy = "correct the name in `Order`, or change the producer to always send that value. If such messages need no \
-        order, use `Order::with`, and return `None` for them";
     Some(Finding::warning("order", what, remedy))
 }
 

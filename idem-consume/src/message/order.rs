@@ -40,12 +40,13 @@ pub enum Order {
 }
 
 impl Order {
-    /// Orders the messages for which this closure returns the same key. A message for which it returns `None` has no order.
+    /// Orders the messages for which this closure returns the same key. A message for which it returns `Ok(None)` has no order.
     ///
     /// A text is the same key as under [`Field`](Self::Field) and [`Header`](Self::Header), so waiting messages keep their
     /// places if you switch from those. With an `Envelope`, the closure gets the message inside it.
     ///
-    /// The closure must depend on nothing but the message, and must not block. The messages for which it panics share one key.
+    /// The closure must depend on nothing but the message, and must not block. If it fails or panics, the message counts as one
+    /// that lacks its value: all such messages share one key, and the first causes a warning.
     ///
     /// ```
     /// #[derive(serde::Deserialize)]
@@ -53,10 +54,13 @@ impl Order {
     ///     customer: Option<String>,
     /// }
     ///
-    /// let order = idem::consumer::Order::with(|message| message.json::<Keyed>().ok()?.customer);
+    /// let order = idem::consumer::Order::with(|message| Ok(message.json::<Keyed>()?.customer));
     /// ```
-    pub fn with(read: impl Fn(&Arrival) -> Option<String> + Send + Sync + 'static) -> Self {
-        Self::With(IdFn::new(Arc::new(move |message| Ok(read(message)))))
+    pub fn with<F>(read: F) -> Self
+    where
+        F: Fn(&Arrival) -> Result<Option<String>, Box<dyn std::error::Error + Send + Sync>> + Send + Sync + 'static,
+    {
+        Self::With(IdFn::new(Arc::new(read)))
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
@@ -84,7 +88,7 @@ impl Order {
             Self::Field(pointer) => Some(field(payload, headers, pointer).unwrap_or_default()),
             Self::With(read) => match read.call(payload, headers) {
                 Ok(key) => key.map(String::into_bytes),
-                // The message may have a key, so do not let it pass others for which the closure has panicked too.
+                // The message may have a key, so do not let it pass others for which the closure has failed too.
                 Err(_) => Some(Vec::new()),
             },
         }

@@ -8,11 +8,11 @@ use super::*;
 
 pub(super) fn by_field(field: &'static str) -> Order {
     Order::with(move |message| {
-        let payload: serde_json::Value = message.json().ok()?;
-        match payload.get(field)? {
-            serde_json::Value::String(text) => Some(text.clone()),
-            other => Some(other.to_string()),
-        }
+        let payload: serde_json::Value = message.json()?;
+        Ok(payload.get(field).map(|value| match value {
+            serde_json::Value::String(text) => text.clone(),
+            other => other.to_string(),
+        }))
     })
 }
 
