@@ -106,7 +106,10 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Default: [`RouteBy::AnyName`].
     ///
     /// Jobs, webhooks and the events of idem's outbox, which have the header `event-name`, keep their types. Any other message
-    /// that lacks the value becomes a dead letter. If your brokers' messages differ in this, give each broker a [`Router`].
+    /// that lacks the value becomes a dead letter. If your brokers' messages differ in this, give each broker a [`Router`],
+    /// which has its own [`by`](Router::by).
+    ///
+    /// A `Harness` sends events, so to test this setting, publish to an `InMemory` broker yourself.
     ///
     /// ```
     /// # use idem::prelude::*;
@@ -281,11 +284,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// service is about to run, so that the order of the builder's calls does not matter. A second call changes nothing.
     pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
         self.routers = self.routers.into_iter().map(Router::with_default_inbox).collect();
-        for router in &mut self.routers {
-            if router.is_own && router.routes.reader.system != INBOX {
-                router.routes.type_reader = TypeReader::except_for_events(self.settings.by.clone());
-            }
-        }
+        self.apply_by()?;
         if !self.settings.consumes {
             self.settings.monitor.set_ready_once_started();
             // A web process without routes still sends to the service's inbox.
@@ -326,6 +325,29 @@ impl<DB: Backend, S> Service<DB, S> {
             self = self.publish_to(inbox);
         }
         Ok(self)
+    }
+
+    /// Gives the setting [`by`](Self::by) to the brokers that have the routes of `on`.
+    fn apply_by(&mut self) -> Result<(), Error> {
+        let brokers = self.routers.iter_mut();
+        let brokers = brokers.filter(|router| router.routes.reader.system != INBOX);
+        let (own, others): (Vec<_>, Vec<_>) = brokers.partition(|router| router.is_own);
+
+        // A test or a web process may leave the broker out, so only refuse a setting that seems meant for a router.
+        if self.settings.by != RouteBy::AnyName
+            && own.is_empty()
+            && let Some(other) = others.first()
+        {
+            return Err(Error::Settings(format!(
+                "`Service::by` only applies to the sources of `broker` and `broker_with`, but `{}` has its own routes; \
+                 call `by` on the router that you pass to `consume`",
+                other.routes.name
+            )));
+        }
+        for router in own {
+            router.routes.type_reader = TypeReader::except_for_events(self.settings.by.clone());
+        }
+        Ok(())
     }
 
     /// Fails if the service's own inbox, or one of its named webhooks, has no route for its messages.

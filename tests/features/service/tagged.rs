@@ -54,6 +54,31 @@ async fn a_services_by_applies_to_a_brokers_messages_but_not_to_jobs_and_events(
 }
 
 #[tokio::test]
+async fn a_services_by_is_refused_if_it_can_only_be_meant_for_a_router() {
+    let test = Test::new().await;
+    let service = test.service(test.consumer().on("Paid", bill));
+    let refusal = refusal(service.by(RouteBy::Field("/type"))).await;
+    assert!(refusal.contains("call `by` on the router"), "{refusal}");
+}
+
+#[tokio::test]
+async fn the_messages_for_which_the_closure_fails_keep_their_order_and_cause_a_warning() {
+    let test = Test::new().await;
+    test.script.fail("bill first", Fault::Later);
+    test.send("shop", "first", "not JSON");
+    test.send("shop", "second", "not JSON");
+
+    let consumer = Consumer::new("orders", test.broker.clone(), Id::Producer).order(by_field("order"));
+    let running = Running::start(service(&test).broker_with(consumer).on("#", bill));
+    test.broker.settled().await;
+    let findings = running.monitor.health().findings.join("\n");
+    running.stop().await;
+
+    assert_eq!(test.script.count("bill second"), 0);
+    assert!(findings.contains("the closure has failed"), "{findings}");
+}
+
+#[tokio::test]
 async fn a_failing_message_without_an_ordering_key_holds_up_no_other() {
     let test = Test::new().await;
     test.script.fail("bill payout", Fault::Later);
