@@ -350,7 +350,7 @@ impl Handler {
 macro_rules! __register {
     ($handler:expr) => {
         const _: () = {
-            enum __IdemMarker {}
+            struct __IdemMarker;
 
             $crate::expansion::submit! {
                 $handler.around::<__IdemMarker>().at(

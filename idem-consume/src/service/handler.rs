@@ -21,15 +21,15 @@ use crate::service::extract::{FromMessage, Scope};
 /// A function that a [`Router`](super::Router) can call: one under `#[idempotent]` whose first parameter is the
 /// transaction, and which has up to eight more. `P` stands for their types.
 ///
-/// It may be a method that takes `&self` or `self: Arc<Self>`. The service's [state](crate::Service::state) then has to be a
-/// `Self` or an `Arc<Self>`, or to provide one of the two through axum's [`FromRef`](axum::extract::FromRef). As with a `State`,
+/// It may be a method that takes `&self` or `self: Arc<Self>`, unless it is under `#[async_trait]`. The service's [state](crate::Service::state) then has to be a
+/// `Self` or an `Arc<Self>`, or to provide exactly one of the two through axum's [`FromRef`](axum::extract::FromRef). As with a `State`,
 /// each call gets a clone.
 #[diagnostic::on_unimplemented(
     message = "this is not a handler that a router can call",
     label = "expected an `#[idempotent]` function, with the transaction first and at most eight more parameters",
     note = "pass the function's name, without calling it; if its attribute has `pool`, remove that",
     note = "settings such as `rate_of` take that function too, and not its consumer's name",
-    note = "a method has to take `&self` or `self: Arc<Self>`; put what it changes into a `Mutex`"
+    note = "a method has to take `&self` or `self: Arc<Self>`, outside `#[async_trait]`; put what it changes into a `Mutex`"
 )]
 pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.

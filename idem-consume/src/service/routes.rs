@@ -226,10 +226,15 @@ impl<DB: Backend, S> Routes<DB, S> {
                 } else {
                     ", or call `allow_shared_consumers()` if their keys never have the same value"
                 };
+                let (first, second) = if earlier.name == later.name {
+                    (earlier.path(), later.path())
+                } else {
+                    (earlier.name.to_owned(), later.name.to_owned())
+                };
                 return Err(format!(
-                    "`{}` and `{}` get the same messages and share the consumer name `{}`, so the second would skip \
+                    "`{first}` and `{second}` get the same messages and share the consumer name `{}`, so the second would skip \
                      every message as a duplicate. To fix that, give each handler its own `consumer`{remedy}",
-                    earlier.name, later.name, later.consumer
+                    later.consumer
                 ));
             }
         }

@@ -186,5 +186,5 @@ async fn p18_the_refusal_of_a_low_max_deliver_offers_a_consumer_with_the_sources
         until("the start", async || monitor.health().is_healthy()).await;
         consume(&world, 0..3).await;
     };
-    service.run_until(handled).await.unwrap();
+    Box::pin(service.run_until(handled)).await.unwrap();
 }
