@@ -221,8 +221,12 @@ async fn p17_the_columns_that_an_earlier_release_misses_after_the_upgrade_have_t
     }
 
     let error = queue.upgrade().await.unwrap_err().to_string();
+    // The operator has a new session. On SQLite, DROP COLUMN fails on a connection that last read the schema before the column came.
+    let operator = Pool::<Db>::connect_with((*pool.connect_options()).clone())
+        .await
+        .unwrap();
     for statement in error.split('`').filter(|part| part.starts_with("ALTER")) {
-        execute(&pool, statement).await.unwrap();
+        execute(&operator, statement).await.unwrap();
     }
     queue.migrate().await.unwrap();
     assert_all_are_converted(&pool, 1).await;
