@@ -155,17 +155,21 @@ impl Declaration {
         }
     }
 
-    /// Whether this is a routed method.
-    pub(super) fn is_method(&self) -> bool {
-        self.method.is_some()
-    }
-
     /// Returns the declaration that the function would have if it took its payload as this type, and not as `Json`.
     pub(super) fn without_json(&self, payload_type: &str) -> Self {
-        Self {
-            keys: self.keys.renamed("Json", payload_type),
-            ..self.clone()
+        let mut plain = self.clone();
+        let keys = &mut plain.keys;
+        let optional = [
+            &mut keys.business_key,
+            &mut keys.version,
+            &mut keys.gapless,
+            &mut keys.time,
+            &mut keys.fingerprint,
+        ];
+        for expression in optional.into_iter().flatten().chain([&mut keys.key]) {
+            *expression = replace_name(expression, "Json", payload_type);
         }
+        plain
     }
 
     /// The crate that holds the function.
@@ -215,22 +219,6 @@ impl Provider {
 }
 
 impl Keys {
-    /// Returns these keys with another name for one of their parameters.
-    pub(super) fn renamed(&self, old: &str, new: &str) -> Self {
-        let mut keys = self.clone();
-        let optional = [
-            &mut keys.business_key,
-            &mut keys.version,
-            &mut keys.gapless,
-            &mut keys.time,
-            &mut keys.fingerprint,
-        ];
-        for expression in optional.into_iter().flatten().chain([&mut keys.key]) {
-            *expression = replace_name(expression, old, new);
-        }
-        keys
-    }
-
     /// Returns the name and the value of each argument that the attribute sets.
     pub(super) fn arguments(&self) -> Vec<(&'static str, &str)> {
         let all = [

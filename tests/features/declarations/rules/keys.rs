@@ -106,34 +106,17 @@ async fn p21_each_harmless_change_starts_without_warnings_and_can_be_rolled_back
 #[tokio::test]
 async fn p21_a_function_becomes_a_method_without_an_acceptance_unless_its_key_changes() {
     let store = Store::new().await;
-    let with_keys_from = |source: &str| {
-        let keyed = book().with("key", &format!("({source}, MessageId)"));
-        let keyed = keyed.with("business_key", &format!("({source}, Json.order)"));
-        keyed.effect("charge", "STRIPE")
-    };
-    let function = [with_keys_from("State.shop").named("handle")];
-    let method = |source| {
-        service(&[with_keys_from(source)
-            .with("body", "edited")
-            .method_of(Receiver::Orders)])
-    };
-    store.begin_with(&function).await;
+    let function = |key| book().named("handle").with("key", key).effect("charge", "STRIPE");
+    let method = |key| service(&[function(key).with("body", "edited").method_of(Receiver::Orders)]);
+    store.begin_with(&[function("MessageId")]).await;
+    assert_eq!(store.start(&method("MessageId")).await, "");
+    assert_eq!(store.start(&service(&[function("MessageId")])).await, "");
 
-    assert_has(
-        &store.refusal(&method("self.region")).await.to_string(),
-        &["another `key`"],
-    );
-    assert_eq!(store.start(&method("self.shop")).await, "");
-    assert_eq!(store.start(&service(&function)).await, "");
-
-    // A method can have both a receiver and a `State`.
-    store
-        .begin_with(&[with_keys_from("State.shop").method_of(Receiver::Orders)])
-        .await;
-    assert_has(
-        &store.refusal(&method("self.shop")).await.to_string(),
-        &["another `key`"],
-    );
+    // The receiver may be another struct than the `State`, with another value in that field.
+    store.begin_with(&[function("(State.shop, MessageId)")]).await;
+    let changed = method("(self.shop, MessageId)");
+    assert_has(&store.refusal(&changed).await.to_string(), &["another `key`"]);
+    store.start_accepting(&changed).await;
 }
 
 #[tokio::test]

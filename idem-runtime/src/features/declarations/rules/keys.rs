@@ -140,21 +140,13 @@ fn lives_on(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
 
 /// Returns the first unsafe difference between two declarations, or `None` if the change is harmless.
 fn difference(old: &Declaration, new: &Declaration) -> Option<Difference> {
-    let mut old_keys = old.keys.clone();
-    let mut new_keys = new.keys.clone();
-    // When a function becomes a method, its `State` becomes the receiver, so `self.shop` is the key that was `State.shop`.
-    if old.is_method() != new.is_method() {
-        old_keys = old_keys.renamed("self", "State");
-        new_keys = new_keys.renamed("self", "State");
-    }
-    if let Some(what) = difference_of_keys(&old_keys, &new_keys) {
+    if let Some(what) = difference_of_keys(&old.keys, &new.keys) {
         return Some(Difference {
             what: what.to_owned(),
             remedy: KEEP_THE_KEY,
         });
     }
-    let has_same_business_key = old_keys.business_key == new_keys.business_key;
-    difference_of_effects(old, new, has_same_business_key).map(|what| Difference {
+    difference_of_effects(old, new).map(|what| Difference {
         what: format!("{what}, so an unfinished message would call its provider again, and could be charged twice"),
         remedy: KEEP_THE_EFFECT,
     })
@@ -188,7 +180,7 @@ fn difference_of_keys(old: &Keys, new: &Keys) -> Option<&'static str> {
 
 /// Describes the first change of the effects after which an unfinished message would call its provider again. Adding a
 /// further effect or removing one is harmless, but doing both at once is treated as a rename.
-fn difference_of_effects(old: &Declaration, new: &Declaration, has_same_business_key: bool) -> Option<String> {
+fn difference_of_effects(old: &Declaration, new: &Declaration) -> Option<String> {
     let added = new.effects.iter().find(|effect| old.effect(&effect.name).is_none());
     for effect in &old.effects {
         let name = &effect.name;
@@ -204,7 +196,7 @@ fn difference_of_effects(old: &Declaration, new: &Declaration, has_same_business
                 }
                 // Report a changed tenant or business key. The idempotency key that is sent to the provider is derived
                 // from both, so the provider would not recognise a repeated call.
-                if now.tenant != effect.tenant || !has_same_business_key {
+                if now.tenant != effect.tenant || old.keys.business_key != new.keys.business_key {
                     return Some(format!("derives other idempotency keys for the effect `{name}`"));
                 }
             }
